@@ -11,6 +11,7 @@ import statistics
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from itertools import accumulate, pairwise, product
 from pathlib import Path
@@ -20,7 +21,7 @@ from typing import NamedTuple
 from respkv.placement.slots import key_slot
 from tools.benchmarks.databases import leader_of
 from tools.benchmarks.linearizable import DATABASE, VALUE
-from tools.benchmarks.replay import Command, Replayer, Run, encode
+from tools.benchmarks.replay import Command, Replayer, ReplayError, Run, encode
 from tools.benchmarks.rows import Figure, Figures, Table, print_tables
 from tools.benchmarks.servers import processor_s
 from tools.cluster.harness import Cluster, free_ports, running_cluster, wait_until
@@ -79,7 +80,14 @@ class _Load:
 
     def use_all_keys(self) -> None:
         """Write each key once. Its first use under a leader costs another round trip."""
-        self._play("SET", clients=CLIENTS[0], depth=16)
+
+        def succeeds() -> bool:
+            # A leader may not have taken over yet.
+            with suppress(ReplayError):
+                return bool(self._play("SET", clients=CLIENTS[0], depth=16))
+            return False
+
+        wait_until("all keys are written", succeeds)
 
     def _processor_s(self) -> float:
         return sum(processor_s(node.pid) for node in self._cluster.nodes)
@@ -90,14 +98,6 @@ class _Load:
         time.sleep(AFTERMATH_S)
         operation_s = (self._processor_s() - before_s) / sum(run.operations for run in runs)
         return Cost(operation_s * 1e6, sum(run.operations / run.seconds for run in runs))
-
-
-def _wait_led(cluster: Cluster, groups_count: int) -> None:
-    def count() -> int:
-        led = [node.info("respkv")["respkv_linearizable_led"] for node in cluster.nodes]
-        return sum(len(text.split(",")) for text in led if text)
-
-    wait_until("all leaders have taken over", lambda: count() == groups_count)
 
 
 def _by_leader(cluster: Cluster, keys: Sequence[bytes], shard_ports: Sequence[int]) -> dict[int, list[bytes]]:
@@ -134,8 +134,6 @@ def _row(shards: int, arguments: argparse.Namespace, folder: Path) -> Figures:
         for node, port in zip(sharded.nodes, shard_ports, strict=True):
             node.start("--shard-port", str(port))
         sharded.wait_ready()
-        _wait_led(sharded, shards)
-        _wait_led(together, 1)
         ours = _Load(sharded, folder, _by_leader(sharded, keys, shard_ports), greeting=("SELECT", 0))
         peer = _Load(together, folder, {leader_of(together, DATABASE).port: keys}, greeting=("SELECT", DATABASE))
         ours.use_all_keys()
