@@ -52,7 +52,7 @@ _HOT_BY_PACKAGE: Final = {
     "regions": "entrance",
     "coordinator": "routes route_table tallies batches request_stats rpc comparisons confirmations deadlines "
     "fallbacks replica reads writes operations read_repairs coordinator relay",
-    "consensus": "ballots proposer acceptor rounds",
+    "consensus": "ballots proposer acceptor rounds leaders",
     "background": "rows",
     "repair": "checkpoints rebuild handoff calm tombstones reaper",
     "moments": "recorder rows replay export",
@@ -76,7 +76,7 @@ _HOT_BY_PACKAGE: Final = {
     "node.clients": "script_pipelines schedule offered redirects command_stats shortcuts session transaction dispatch "
     "transaction_pipelines admission client_writes",
     "node.membership": "topology clock_watch",
-    "node.peers": "sifting late_calls rpc_server frame_handlers",
+    "node.peers": "sifting late_calls lost_answers rpc_server frame_handlers",
     "node.upkeep": "expiry caches eviction unloading persistence cron",
     "node": "turns wiring node",
     "simulation": "schedule network process",

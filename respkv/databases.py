@@ -31,12 +31,12 @@ _LINEARIZABLE: Final = 0x10
 HIDDEN: Final = 0x20
 """These two are added to the number of a database, or of a group."""
 _TOGETHER_END: Final = HIDDEN + DATABASES
-_SHARDED: Final = HIDDEN + GROUPS
+SHARDED_NUMBER: Final = HIDDEN + GROUPS
 ESCAPED: Final = 0xFF
 """Stands in the place of the number in an escaped key."""
 SPREAD: Final = b""
 """The prefix of the spread database."""
-SHARDED: Final = PREFIX_START + bytes((_SHARDED,))
+SHARDED: Final = PREFIX_START + bytes((SHARDED_NUMBER,))
 """The prefix of the spread database while it is linearizable."""
 _ESCAPE: Final = PREFIX_START + bytes((ESCAPED,))
 
@@ -97,22 +97,24 @@ def is_together(key: bytes) -> bool:
 
 def is_linearizable(key: bytes) -> bool:
     """Return whether a stored key, or a prefix, belongs to a linearizable database."""
-    return has_prefix(key) and len(key) >= PREFIX_BYTES and _LINEARIZABLE <= key[NUMBER_AT] <= _SHARDED
+    return has_prefix(key) and len(key) >= PREFIX_BYTES and _LINEARIZABLE <= key[NUMBER_AT] <= SHARDED_NUMBER
 
 
 def is_sharded(key: bytes) -> bool:
     """Return whether a stored key, or a prefix, belongs to the spread database while it is linearizable."""
-    return has_prefix(key) and len(key) >= PREFIX_BYTES and key[NUMBER_AT] == _SHARDED
+    return has_prefix(key) and len(key) >= PREFIX_BYTES and key[NUMBER_AT] == SHARDED_NUMBER
 
 
 def is_hidden(key: bytes) -> bool:
     """Return whether a stored name is that of a record about a group."""
-    return has_prefix(key) and len(key) >= PREFIX_BYTES and HIDDEN <= key[NUMBER_AT] < _SHARDED
+    return has_prefix(key) and len(key) >= PREFIX_BYTES and HIDDEN <= key[NUMBER_AT] < SHARDED_NUMBER
 
 
 def prefix_of(key: bytes) -> bytes:
     """Return the prefix of the database of a stored key. A prefix is also the stored name of the empty key."""
-    return key[:PREFIX_BYTES] if is_together(key) else SHARDED if is_linearizable(key) else SPREAD
+    if not has_prefix(key) or len(key) < PREFIX_BYTES or key[NUMBER_AT] > SHARDED_NUMBER:
+        return SPREAD
+    return key[:PREFIX_BYTES] if key[NUMBER_AT] < _TOGETHER_END else SHARDED
 
 
 def database_of(key: bytes) -> int:

@@ -16,7 +16,16 @@ from typing import Final
 import msgspec
 
 from respkv.cluster.state import ClusterState
-from respkv.consensus.ballots import Kind, Write, ballot_of, new_promise, promise_key, proposal_key, writes_in
+from respkv.consensus.ballots import (
+    Kind,
+    Write,
+    ballot_of,
+    both_writes,
+    new_promise,
+    promise_key,
+    proposal_key,
+    writes_in,
+)
 from respkv.consensus.messages import BALLOT, Answer, Question, Verdict
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica, check_pairs
@@ -30,25 +39,40 @@ from respkv.versions.records import FORM_AT, VALUE, VALUE_EXPIRING, holds_value
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 Reply = Callable[[Answer], None]
+_GRANTED: Final = Answer(Verdict.GRANTED)
+_GRANTED_BYTES: Final = BALLOT.encode_answer(_GRANTED)
+"""Nearly every answer is this one."""
 
 
 def check_hidden(group: int, *, promise: bytes, proposal: bytes, wall_ms: int) -> Write:
     """Return the decided write of a proposal. Raises PeerProtocolError if a record is malformed. Both may be absent."""
-    for record, form in ((promise, VALUE), (proposal, VALUE_EXPIRING)):
-        if record:
-            check_pairs([b"", record], wall_ms=wall_ms)
-            if record[FORM_AT] != form:
-                raise PeerProtocolError("a promise or a proposal of another form")
-    prefix, writes = linearizable_prefix(group), writes_in(proposal)
-    for write in writes:
-        check_pairs(write, wall_ms=wall_ms)
-        if not all(key.startswith(prefix) for key in write[::2]):
+    if promise:
+        _check_record(promise, form=VALUE, wall_ms=wall_ms)
+    if not proposal:
+        return []
+    _check_record(proposal, form=VALUE_EXPIRING, wall_ms=wall_ms)
+    prefix = linearizable_prefix(group)
+    decided, proposed = both_writes(proposal)
+    _check_write(decided, prefix=prefix, wall_ms=wall_ms)
+    _check_write(proposed, prefix=prefix, wall_ms=wall_ms)
+    return decided
+
+
+def _check_write(write: Write, *, prefix: bytes, wall_ms: int) -> None:
+    check_pairs(write, wall_ms=wall_ms)
+    for place in range(0, len(write), 2):
+        if not write[place].startswith(prefix):
             raise PeerProtocolError("proposes a key of another database")
-    return writes.decided
+
+
+def _check_record(record: bytes, *, form: int, wall_ms: int) -> None:
+    check_pairs([b"", record], wall_ms=wall_ms)
+    if record[FORM_AT] != form:
+        raise PeerProtocolError("a promise or a proposal of another form")
 
 
 def _reply(request: RpcRequest, answer: Answer) -> None:
-    request.answer(BALLOT.encode_answer(answer))
+    request.answer(_GRANTED_BYTES if answer is _GRANTED else BALLOT.encode_answer(answer))
 
 
 class Acceptor:
@@ -61,20 +85,21 @@ class Acceptor:
         self._store = coordinator.store
         self._turn = coordinator.turn
         self._keys = [[promise_key(group), proposal_key(group)] for group in range(GROUPS)]
+        self._homes = [self._store.layout.first(group) for group in range(GROUPS)]
 
     def hidden_keys(self, group: int) -> list[bytes]:
         """Return the keys that have to be in memory for the next three methods."""
         return self._keys[group]
 
     def promise(self, group: int) -> bytes:
-        return self._store.held(self._store.layout.first(group), self._keys[group][0])
+        return self._store.held(self._homes[group], self._keys[group][0])
 
     def proposal(self, group: int) -> bytes:
-        return self._store.held(self._store.layout.first(group), self._keys[group][1])
+        return self._store.held(self._homes[group], self._keys[group][1])
 
     def ballot(self, group: int) -> bytes:
         """Return the highest ballot that this node has heard of. A repair may bring a proposal before its promise."""
-        return max(ballot_of(self.promise(group)), ballot_of(self.proposal(group)))
+        return ballot_of(max(self.promise(group), self.proposal(group)))
 
     def rpc_handlers(self) -> list[RpcHandler]:
         return [BALLOT.served_by(self._serve)]
@@ -85,14 +110,19 @@ class Acceptor:
             raise PeerProtocolError("asks without a ballot")
         promise, proposal = (b"", record) if is_proposal else (record, b"")
         decided = check_hidden(question.group, promise=promise, proposal=proposal, wall_ms=self._turn.wall_ms)
-        answer = partial(self._answer, request, question, decided)
-        self._coordinator.load_queue.when_loaded([*self._keys[question.group], *decided[::2]], answer, len(record))
+        load_queue = self._coordinator.load_queue
+        if load_queue.is_unneeded():
+            self._answer(request, question, decided)
+        else:
+            answer = partial(self._answer, request, question, decided)
+            load_queue.when_loaded([*self._keys[question.group], *decided[::2]], answer, len(record))
 
     def _answer(self, request: RpcRequest, question: Question, decided: Write) -> None:
         if refusal := self.refusal(request.source, question):
             _reply(request, refusal)
         else:
-            self._store.merge_pairs(decided)
+            if decided:
+                self._store.merge_pairs(decided)
             self.grant(request.source, question, partial(_reply, request), decided=decided)
 
     def refusal(self, source: NodeId, question: Question) -> Answer | None:
@@ -100,14 +130,15 @@ class Acceptor:
         group, kind, replica, table = question.group, question.kind, self._replica, self._coordinator.table
         if not question.epoch == table.ring.epoch == self._cluster.ring.epoch:
             return Answer(Verdict.OTHER_RING)
-        home = self._store.layout.first(group)
+        home = self._homes[group]
         is_able = table.routes[home].is_linearizable and table.holds[home] and not replica.rebuilding
         if not is_able or source in replica.distrusted or self._lacks_room(question):
             return Answer(Verdict.UNABLE)
         if kind == Kind.SHOW:
             return None
         ballot, promised = ballot_of(question.record), self.ballot(group)
-        if kind in {Kind.CANVASS, Kind.PROMISE} and ballot != promised and table.first_live[home] != source:
+        is_takeover = kind is Kind.CANVASS or kind is Kind.PROMISE
+        if is_takeover and ballot != promised and table.first_live[home] != source:
             return Answer(Verdict.OTHER_LEADER)
         return Answer(Verdict.OUTBID, self.promise(group)) if ballot < promised else None
 
@@ -129,8 +160,8 @@ class Acceptor:
         assert kind == Kind.SHOW or ballot_of(record) >= self.ballot(group), "rule 1: a low ballot is refused"
         assert question.epoch == self._cluster.ring.epoch, "rule 3: only nodes with the same ring are answered"
         assert not self._replica.rebuilding, "rule 3: a replica that lacks data grants nothing"
-        if kind in {Kind.CANVASS, Kind.CONFIRM}:
-            reply(Answer(Verdict.GRANTED))
+        if kind is Kind.CONFIRM or kind is Kind.CANVASS:
+            reply(_GRANTED)
             return
         if kind == Kind.SHOW:
             # From now on this node must refuse older rings, also after a loss of power.
@@ -141,8 +172,9 @@ class Acceptor:
         news = [keys[1], record] if kind == Kind.PROPOSE else []
         if ballot_of(record) > ballot_of(self.promise(group)):
             news += (keys[0], new_promise(ballot_of(record), source))
-        self._store.merge_pairs(news)
+        for place in range(0, len(news), 2):
+            self._store.take_in(self._homes[group], news[place], news[place + 1])
         if news:
             self._turn.log.append((LOG_WRITES, _encode(decided + news)))
-        granted = Answer(Verdict.GRANTED, proposal=self.proposal(group) if kind == Kind.PROMISE else b"")
+        granted = Answer(Verdict.GRANTED, proposal=self.proposal(group)) if kind == Kind.PROMISE else _GRANTED
         self._turn.when_durable(partial(reply, granted))

@@ -84,6 +84,12 @@ def new_proposal(ballot: bytes, stamp: int, proposal: Proposal) -> bytes:
     return ballot + record[VERSION_BYTES:]
 
 
+def both_writes(record: bytes) -> tuple[Write, Write]:
+    """Return the decided and the proposed write of a proposal. This is faster than `writes_in`."""
+    writes: tuple[Write, Write] = _decode(record[EXPIRING_HEADER_BYTES:])
+    return writes
+
+
 def writes_in(record: bytes) -> Proposal:
     """Return the writes of a proposal, which are empty if there is none. Raises PeerProtocolError."""
-    return Proposal(*_decode(record[EXPIRING_HEADER_BYTES:])) if record else Proposal([], [])
+    return Proposal(*both_writes(record)) if record else Proposal([], [])

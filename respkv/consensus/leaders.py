@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from respkv.cluster.gossip import Membership
-from respkv.cluster.published import reached_by
+from respkv.cluster.published import AWAY, reached_by
 from respkv.coordinator.route_table import RouteTable
+from respkv.coordinator.routes import Route
 from respkv.ids import NodeId
 
 
@@ -23,3 +24,22 @@ def leader_with_majority(group: int, table: RouteTable, membership: Membership, 
         if node == me or len(reached) > len(replicas) // 2:
             return node
     return None
+
+
+def find_detours(table: RouteTable, membership: Membership, *, me: NodeId) -> dict[int, NodeId]:
+    """Return the groups whose leader does not reach a majority, each with another node that does."""
+    detours: dict[int, NodeId] = {}
+    layout = table.ring.layout
+    # Many shards have the same replicas and the same leader.
+    sound: set[tuple[NodeId, Route]] = set()
+    for group in table.ring.deciding:
+        home = layout.first(group)
+        routed, route = table.first_live[home], table.routes[home]
+        if routed == me or membership.application_value(routed, AWAY) == "" or (routed, route) in sound:
+            continue
+        leader = leader_with_majority(group, table, membership, me=me)
+        if leader == routed:
+            sound.add((routed, route))
+        elif leader and leader != me:
+            detours[group] = leader
+    return detours

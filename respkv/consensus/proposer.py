@@ -38,6 +38,7 @@ from respkv.versions.records import newest_stamp_of, stamp_of, stamped
 Learning = Generator[Request | Write, list[bytes], None]
 """Besides requests, it yields writes that are decided. The caller merges each into its store before it goes on."""
 KNOWN_BYTES_MAX: Final = 32 << 20
+"""The memory for the known keys of one database on one node. The shards that the node leads share it."""
 KEY_OVERHEAD_BYTES: Final = 100
 
 
@@ -50,6 +51,8 @@ class Proposer:
         self._actor = actor
         self._promise = b""
         """What a majority has promised to this node, or nothing."""
+        self.ballot = NO_BALLOT
+        """The ballot of that promise, or NO_BALLOT until this node has taken over."""
         self._last = Proposal([], [])
         """The last proposal that was decided."""
         self._is_proposing = False
@@ -57,11 +60,6 @@ class Proposer:
         self.known: set[bytes] = set()
         """Some of the keys of which the store has all decided writes (rule 3)."""
         self._known_bytes = 0
-
-    @property
-    def ballot(self) -> bytes:
-        """Its ballot, or NO_BALLOT until it has taken over."""
-        return ballot_of(self._promise) if self._promise else NO_BALLOT
 
     @property
     def is_at_rest(self) -> bool:
@@ -80,7 +78,7 @@ class Proposer:
         found = writes_in(highest)
         yield found.decided
         yield from self._decide(ballot_of(promise), found)
-        self._promise = promise
+        self._promise, self.ballot = promise, ballot_of(promise)
 
     def propose(self, write: Write) -> Learning:
         """Decide the next write. An empty one only brings the last one into the stores."""
@@ -100,9 +98,9 @@ class Proposer:
         assert not self._is_proposing, "rule 5: no read builds on a write of unknown fate"
         yield Request(Kind.CONFIRM, self._promise)
 
-    def unknown(self, keys: Iterable[bytes]) -> list[bytes]:
-        """Return the keys about which a majority has to be asked."""
-        if self._known_bytes > KNOWN_BYTES_MAX:
+    def unknown(self, keys: Iterable[bytes], *, sharers_count: int = 1) -> list[bytes]:
+        """Return the keys about which a majority has to be asked. So many proposers share `KNOWN_BYTES_MAX`."""
+        if self._known_bytes * sharers_count > KNOWN_BYTES_MAX:
             self._forget_keys()
         return [key for key in keys if key not in self.known]
 
@@ -112,7 +110,7 @@ class Proposer:
             self._known_bytes += len(key) + KEY_OVERHEAD_BYTES
 
     def give_up(self) -> None:
-        self._promise, self._last = b"", Proposal([], [])
+        self._promise, self.ballot, self._last = b"", NO_BALLOT, Proposal([], [])
         self._is_proposing = False
         self._forget_keys()
 

@@ -19,7 +19,7 @@ from functools import partial
 from typing import Any, Final
 
 from respkv.consensus.acceptor import Acceptor, check_hidden
-from respkv.consensus.ballots import Kind, Request, writes_in
+from respkv.consensus.ballots import Kind, Request, both_writes
 from respkv.consensus.messages import BALLOT, Answer, Question, Verdict
 from respkv.coordinator.operations import Operations
 from respkv.errors import NoMajorityError
@@ -59,12 +59,17 @@ class _Tally:
             self.granted.append(answer.proposal)
         elif answer is not None:
             self.refusals[node] = answer.verdict
+        if not self.ended.is_set and (self.is_reached or self._is_lost()):
+            self.ended.set(None)
+
+    def _is_lost(self) -> bool:
+        if len(self.granted) + len(self._waiting) < self._needed:
+            return True
+        if not self.refusals:
+            return False
         # Do not wait for a silent replica if another one can be asked again, or if commands wait for a takeover.
         verdicts = self.refusals.values()
-        is_pointless = Verdict.OTHER_RING in verdicts or (self._is_repeated and Verdict.OUTBID in verdicts)
-        is_lost = is_pointless or len(self.granted) + len(self._waiting) < self._needed
-        if not self.ended.is_set and (self.is_reached or is_lost):
-            self.ended.set(None)
+        return Verdict.OTHER_RING in verdicts or (self._is_repeated and Verdict.OUTBID in verdicts)
 
 
 class _Attempts:
@@ -117,16 +122,20 @@ class Rounds:
         """Return the proposals in the answers of a majority. Raises NoMajorityError."""
         coordinator, turn = self._coordinator, self._coordinator.turn
         deadline, was_stored = turn.now + self._timeout_s(), False
-        if request != self._late:
+        if self._late is None or request != self._late:
             self._attempts = self._late = None
         elif self._attempts is not None:
             self._attempts.awaited &= {coordinator.me}  # The request may have been lost.
         while True:
-            begun: Result[_Tally | Verdict] = Result()
-            keys = self._acceptor.hidden_keys(self._group)
-            coordinator.load_queue.when_loaded(keys, partial(self._begin, request, begun, was_stored=was_stored))
-            yield begun
-            tally = begun.value
+            if coordinator.load_queue.is_unneeded():
+                tally = self._begin(request, was_stored=was_stored)
+            else:
+                begun: Result[_Tally | Verdict] = Result()
+                keys = self._acceptor.hidden_keys(self._group)
+                begin = partial(self._begin_loaded, request, begun, was_stored=was_stored)
+                coordinator.load_queue.when_loaded(keys, begin)
+                yield begun
+                tally = begun.value
             if isinstance(tally, _Tally):
                 was_stored, tally.ended.timeout_s = True, max(deadline - turn.now, 0.0)
                 yield tally.ended
@@ -141,16 +150,22 @@ class Rounds:
                 raise NoMajorityError(was_stored=was_stored, follower=min(followers, default=""), is_late=not refusals)
             yield Pause(turn.now + RETRY_S)
 
-    def _begin(self, request: Request, begun: Result[_Tally | Verdict], *, was_stored: bool) -> None:
+    def _begin_loaded(self, request: Request, begun: Result[_Tally | Verdict], *, was_stored: bool) -> None:
+        begun.set(self._begin(request, was_stored=was_stored))
+
+    def _begin(self, request: Request, *, was_stored: bool) -> _Tally | Verdict:
         """Send the request, unless this node has to refuse it."""
         acceptor, table, me = self._acceptor, self._coordinator.table, self._coordinator.me
-        route, question = table.routes[self._home], Question(self._group, table.ring.epoch, *request)
-        is_left_out = was_stored and request.kind == Kind.PROPOSE and me not in route.primary_set
+        route, question = (
+            table.routes[self._home],
+            Question(self._group, table.ring.epoch, request.kind, request.record),
+        )
+        is_proposal = request.kind is Kind.PROPOSE
+        is_left_out = was_stored and is_proposal and me not in route.primary_set
         needed = route.quorum.n if is_left_out else route.quorum.pw
         refusal = None if is_left_out else acceptor.refusal(me, question)
         if refusal is not None or len(route.counting) < needed or self.are_over:
-            begun.set(Verdict.UNABLE if refusal is None else refusal.verdict)
-            return
+            return Verdict.UNABLE if refusal is None else refusal.verdict
         assert is_left_out or route.counting <= route.primary_set, "rule 4: no fallback counts"
         assert 2 * needed > len(route.counting), "rule 2: any two rounds have a replica in common"
         tally = _Tally(route.counting, needed=needed, is_repeated=self._late is not None)
@@ -158,16 +173,16 @@ class Rounds:
         if attempts is None or attempts.epoch != question.epoch:
             attempts = self._attempts = _Attempts(question.epoch, tally)
         # New replicas that do not count yet get proposals too, so that they have less to catch up.
-        peers = [node for node in route.write_peers if request.kind == Kind.PROPOSE or node in route.counting]
+        peers = [node for node in route.write_peers if is_proposal or node in route.counting]
         asked = attempts.begin(tally, peers if is_left_out else [me, *peers])
         if me in asked:
             asked.remove(me)
-            decided = writes_in(request.record).decided if request.kind == Kind.PROPOSE else []
+            decided = both_writes(request.record)[0] if is_proposal else []
             acceptor.grant(me, question, partial(attempts.take, me), decided=decided)
         if asked:
             step = BALLOT.to(asked, question, timeout_s=AWAITED_TIMEOUTS * self._timeout_s(), check=self._check)
             self._operations.rpc.make(step, partial(self._answered, attempts))
-        begun.set(tally)
+        return tally
 
     def _timeout_s(self) -> float:
         return max(self._coordinator.request_timeout_s, self.not_late_before - self._coordinator.turn.now)

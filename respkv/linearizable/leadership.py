@@ -34,9 +34,10 @@ from typing import Any, Final
 from respkv.background.local_node import LocalNode
 from respkv.cluster.published import ABSTAINS, REFUSES, STOPPING
 from respkv.consensus.ballots import Request, Write, ballot_of, node_of
-from respkv.consensus.leaders import leader_with_majority
+from respkv.consensus.leaders import find_detours
 from respkv.consensus.proposer import Learning, Proposer
 from respkv.consensus.rounds import Rounds
+from respkv.coordinator.route_table import RouteTable
 from respkv.databases import DATABASES, key_of_group, name_of_group
 from respkv.errors import ClientError, NoMajorityError, NoQuorumError, OverloadedError, QuorumTimeoutError
 from respkv.ids import NodeId
@@ -102,6 +103,7 @@ class _Leadership:
         self._owner = owner
         self._executor = owner.executor
         self._turn = local.turn
+        self._coordinator = local.coordinator
         self._group = group
         self._home = local.store.layout.first(group)
         self.proposer = Proposer(local.me, local.coordinator.clock, lambda: local.coordinator.actor)
@@ -124,10 +126,12 @@ class _Leadership:
 
     def _leads(self) -> bool:
         """Return whether this node is the leader in its own view, and a present replica with all its data."""
-        table, me = self._local.table, self._local.me
+        table, me = self._coordinator.table, self._coordinator.me
+        if table.first_live[self._home] != me:
+            return False
         route = table.routes[self._home]
         is_whole = route.local_confirms and me in table.primaries(self._home)
-        return route.is_linearizable and is_whole and table.first_live[self._home] == me and not self._rounds.are_over
+        return route.is_linearizable and is_whole and not self._rounds.are_over
 
     def retire(self) -> None:
         """Never lead again, because the shards have changed. The executor has ended the waits."""
@@ -143,19 +147,21 @@ class _Leadership:
     # --- While no batch runs.
 
     def upkeep_at(self) -> float:
-        is_needed = not self.is_ready or not self.proposer.is_at_rest
-        if not is_needed or self._is_busy or not self._leads():
+        if self._is_busy or (self.is_ready and self.proposer.is_at_rest) or not self._leads():
             return math.inf
-        is_far = self.is_ready and self._local.table.has_regions
+        is_far = self.is_ready and self._coordinator.table.has_regions
         round_trip_s = max(self._local.membership.far_peers.values(), default=0.0) if is_far else 0.0
         return self._idle_since + IDLE_S + IDLE_ROUND_TRIPS * round_trip_s
 
-    def tick(self) -> None:
+    def tick(self, *, has_abstentions: bool) -> None:
+        """`has_abstentions` tells whether this node has published any."""
         # A leader with a wrong clock would refuse all writes, and let keys expire at the wrong time.
-        self._abstention.follow(WRONG_CLOCK, applies=self._local.coordinator.writes.is_clock_wrong)
+        is_clock_wrong = self._coordinator.writes.is_clock_wrong
+        if is_clock_wrong or has_abstentions or self._abstention.reasons:
+            self._abstention.follow(WRONG_CLOCK, applies=is_clock_wrong)
         if self._is_busy:
             return
-        if not self._leads() or self._is_outbid():
+        if (self.proposer.ballot or self._open is not None) and (not self._leads() or self._is_outbid()):
             self._give_up()
         if self.upkeep_at() <= self._turn.now:
             self._idle_since = self._turn.now + LOOK_S
@@ -169,8 +175,10 @@ class _Leadership:
 
         That replica would refuse all proposals, even if the others accept them.
         """
-        promised = max(self._local.acceptor.ballot(self._group), ballot_of(self._rounds.highest_refusal))
-        return bool(self.proposer.ballot) and promised > self.proposer.ballot
+        ballot = self.proposer.ballot
+        return bool(ballot) and (
+            self._local.acceptor.ballot(self._group) > ballot or ballot_of(self._rounds.highest_refusal) > ballot
+        )
 
     def resign(self, request: RpcRequest) -> None:
         self._resigning.append(request)
@@ -200,9 +208,10 @@ class _Leadership:
         self._executor.go_on(batch)
 
     def _run(self, batch: CommandBatch) -> Steps:
-        if not self._leads() or self._is_outbid():
+        leads = self._leads()
+        if not leads or self._is_outbid():
             self._give_up()
-        if not self._leads():
+        if not leads:
             jobs, batch.jobs = batch.jobs, []
             self._executor.others.redirect(jobs)
             return b""
@@ -272,6 +281,8 @@ class _Leadership:
                 self._open = learning, step
                 answers = yield from self._rounds.run(step)
                 self._open = None
+            elif step and self._coordinator.load_queue.is_unneeded():
+                self._merge(step)
             elif step:
                 yield from self._local.when_loaded(step[::2], partial(self._merge, step))
             try:
@@ -287,7 +298,11 @@ class _Leadership:
 
     def _ask(self, batch: CommandBatch) -> Generator[Step, Any, None]:
         """Read the keys that were not used under this ballot. Commands that still lack a key leave the batch."""
-        lacking = yield from self._ask_about(self.proposer.unknown(batch.keys))
+        sharers_count = self._owner.led_shards_count if self._group >= DATABASES else 1
+        unknown = self.proposer.unknown(batch.keys, sharers_count=sharers_count)
+        if not unknown:
+            return
+        lacking = yield from self._ask_about(unknown)
         for _ in range(SYNCS_MAX):
             is_complete = bool(lacking) and (yield from self._lagging.complete(lacking))
             # Even without a sync, the last proposals of the former leader may have arrived by now.
@@ -297,7 +312,7 @@ class _Leadership:
         if lacking and self._lagging.has_deputy(lacking):
             yield Pause(self._turn.now)
             self._lagging.abstain(lacking)
-        if lacking and self._local.table.first_live[self._home] != self._local.me:
+        if lacking and self._coordinator.table.first_live[self._home] != self._local.me:
             self._pass_all(batch)
         elif lacking:
             failed = [job for job in batch.jobs if not lacking.keys().isdisjoint(job.keys)]
@@ -325,16 +340,20 @@ class _Leadership:
         for job in jobs:
             if not isinstance(job, _Upkeep):
                 job.hops_count = HOPS_MAX - 1
-                self._owner.pass_on(job, self._local.table.first_live[self._home])
+                self._owner.pass_on(job, self._coordinator.table.first_live[self._home])
 
     def _decide(self, batch: CommandBatch) -> Generator[Step, Any, None]:
         proposer = self.proposer
-        write = yield from self._local.when_loaded(batch.keys, partial(self._rehearse, batch))
+        if self._coordinator.load_queue.is_unneeded():
+            write = self._rehearse(batch)
+        else:
+            write = yield from self._local.when_loaded(batch.keys, partial(self._rehearse, batch))
         assert self.is_ready, "rule 7: a late round is finished before the next one"
         if write is None:
             raise NoMajorityError(was_stored=False)
         self._check_length(batch, write)
-        self._check_room(batch, write)
+        if write:
+            self._check_room(batch, write)
         if extra_s := extra_time_s(batch.jobs):
             self._rounds.not_late_before = self._turn.now + extra_s
         if write or (not proposer.is_at_rest and any(job.words[0] == BARRIER for job in batch.jobs)):
@@ -365,7 +384,7 @@ class _Leadership:
 
     def _check_room(self, batch: CommandBatch, write: Write) -> None:
         """Refuse a write that too few replicas would store. Once it is proposed, its clients can only get -TIMEOUT."""
-        route, value = self._local.table.routes[self._home], self._local.membership.application_value
+        route, value = self._coordinator.table.routes[self._home], self._local.membership.application_value
         # A node that is stopping still accepts proposals.
         reasons = [why for node in route.counting if (why := value(node, REFUSES)) and why != STOPPING]
         if not reasons or len(route.counting) - len(reasons) >= route.quorum.pw:
@@ -464,7 +483,13 @@ class Leaderships:
         self.rng = rng
         self._detours = detours
         self._leaderships: dict[int, _Leadership] = {}
+        self._coordinator = local.coordinator
         self._shards = 0
+        self._routed_here: list[_Leadership] = []
+        """Those whose commands come to this node, by the routes in `_table`. No other one needs upkeep."""
+        self._table: RouteTable | None = None
+        self.led_shards_count = 1
+        """How many shards this node leads, but at least one."""
         self._look_at = 0.0
         local.membership.publish(ABSTAINS, 0)
         self.takeovers_total = self.proposals_total = self.failed_rounds_total = 0
@@ -472,41 +497,49 @@ class Leaderships:
     def _of(self, group: int) -> _Leadership:
         if group not in self._leaderships:
             self._leaderships[group] = _Leadership(group, self)
+            self._table = None
         return self._leaderships[group]
 
     def begin(self, batch: CommandBatch) -> None:
         """Run a batch of one group, and end it."""
-        self._of(self.local.table.ring.group_of(batch.queues[0].partition)).begin(batch)
+        self._of(self._coordinator.table.ring.group_of(batch.queues[0].partition)).begin(batch)
 
     def follow_routes(self) -> None:
         if self._shards != self.local.table.ring.shards:
             self._shards = self.local.table.ring.shards
             for group in [each for each in self._leaderships if each >= DATABASES]:
                 self._leaderships.pop(group).retire()
+        self._table = None
 
     def led(self) -> list[int]:
         """Return the groups for which this node has a ballot."""
         return sorted(group for group, each in self._leaderships.items() if each.proposer.ballot)
 
     def next_due(self) -> float:
-        if not self.local.table.ring.linearizable:
+        table = self._coordinator.table
+        if not table.ring.linearizable:
             return self._look_at if self._detours or (self._leaderships and self.led()) else math.inf
-        return min([self._look_at, *(each.upkeep_at() for each in self._leaderships.values())])
+        if table is not self._table:
+            self._list_routed_here(table)
+        due = self._look_at
+        for each in self._routed_here:
+            due = min(due, each.upkeep_at())
+        return due
+
+    def _list_routed_here(self, table: RouteTable) -> None:
+        layout, me = table.ring.layout, self._coordinator.me
+        groups = [group for group in self._leaderships if table.first_live[layout.first(group)] == me]
+        self._table, self._routed_here = table, [self._leaderships[group] for group in groups]
+        self.led_shards_count = max(len([group for group in groups if group >= DATABASES]), 1)
 
     def tick(self) -> None:
-        self._look_at = self.local.turn.now + LOOK_S
-        for group in sorted({*self.local.table.ring.deciding, *self._leaderships}):
-            self._of(group).tick()
-        self._find_detours()
-
-    def _find_detours(self) -> None:
-        local, table = self.local, self.local.table
+        local = self.local
+        self._look_at = local.turn.now + LOOK_S
+        has_abstentions = bool(local.membership.application_value(local.me, ABSTAINS))
+        for group in sorted({*local.table.ring.deciding, *self._leaderships}):
+            self._of(group).tick(has_abstentions=has_abstentions)
         self._detours.clear()
-        for group in table.ring.deciding:
-            routed = table.first_live[table.ring.layout.first(group)]
-            leader = leader_with_majority(group, table, local.membership, me=local.me)
-            if leader and leader not in {routed, local.me}:
-                self._detours[group] = leader
+        self._detours.update(find_detours(local.table, local.membership, me=local.me))
 
     def rpc_handlers(self) -> list[RpcHandler]:
         return [RESIGN.served_by(self._serve_resign)]

@@ -15,11 +15,13 @@ from typing import Final
 
 from respkv.databases import (
     DATABASES,
+    ESCAPED,
     HIDDEN,
     NUMBER_AT,
+    PREFIX_BYTES,
+    SHARDED_NUMBER,
     SHARDS_MAX,
     has_prefix,
-    is_hidden,
     is_sharded,
     is_together,
     shown,
@@ -50,12 +52,13 @@ class Layout:
     def partition(self, key: bytes) -> int:
         if not has_prefix(key):
             return key_slot(key) >> self._shift
-        if self.width and is_hidden(key):
-            return self.first(key[NUMBER_AT] - HIDDEN)
-        if not is_together(key) or not self.width:
-            return key_slot(shown(key)) >> self._shift
+        number = key[NUMBER_AT] if self.width and len(key) > NUMBER_AT else ESCAPED
+        if number >= SHARDED_NUMBER:
+            return key_slot(key[PREFIX_BYTES:]) >> self._shift
+        if number >= HIDDEN:
+            return self.first(number - HIDDEN)
         # Hash tags would only make the partitions unequal.
-        return self.first(key[NUMBER_AT] % DATABASES) + 1 + crc_hqx(key, 0) % (self.width - 1)
+        return self.first(number % DATABASES) + 1 + crc_hqx(key, 0) % (self.width - 1)
 
     def home(self, partition: int) -> int:
         """Return the first of the partitions that always have the same replicas and the same leader as this one."""

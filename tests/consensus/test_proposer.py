@@ -109,6 +109,9 @@ def test_it_remembers_a_bounded_number_of_keys(monkeypatch):
     assert leader.unknown([b"a", b"c"]) == [b"c"]
     leader.note_asked([b"c"])
     assert leader.unknown([b"a", b"c"]) == [b"a", b"c"]
+    leader.note_asked([b"a"])
+    assert leader.unknown([b"a"], sharers_count=2) == []
+    assert leader.unknown([b"a"], sharers_count=3) == [b"a"]
 
 
 def test_proposals_are_ordered_by_ballot_and_then_by_stamp():
