@@ -67,7 +67,7 @@ def play_seed(seed: int, options: argparse.Namespace, *, keep_trace: bool = Fals
     """Play one seed. Return the verdict and the processor time in seconds."""
     started = time.process_time()
     if options.linearizable:
-        scenario = draw_linearizable(seed, nodes=options.nodes)
+        scenario = draw_linearizable(seed, nodes=options.nodes, has_shards=Feature.SHARDS in options.forced)
     elif options.regions:
         scenario = draw_regions(seed)
     elif options.mixed:
@@ -231,9 +231,9 @@ def main(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     if (options.regions or options.mixed) and options.nodes:
         parser.error("--nodes cannot be used with --regions or --mixed: the seed decides the size of each region")
-    if options.forced and (options.regions or options.linearizable):
-        parser.error("--with cannot be used with --regions or --linearizable")
-    known = list(Feature if options.mixed else RARE)
+    if options.forced and options.regions:
+        parser.error("--with cannot be used with --regions")
+    known = list(Feature if options.mixed else [Feature.SHARDS] if options.linearizable else RARE)
     if unknown := [name for name in options.forced if name not in known]:
         parser.error(f"these seeds have no feature {unknown[0]!r}. Choose from: {', '.join(known)}")
     if options.planted is not None:

@@ -9,11 +9,11 @@ from collections.abc import Callable
 
 import hiredis
 
-from respkv.databases import database_of
+from respkv.databases import database_of, is_sharded, is_together
 from respkv.resp.writer import bulks
 from respkv.simulation.features import Feature
 from respkv.simulation.history import ADDING, History, Outcome, Request
-from respkv.simulation.long_scripts import maybe_in_script, with_undeclared_keys
+from respkv.simulation.long_scripts import is_prolonged, maybe_in_script, with_undeclared_keys
 from respkv.simulation.process import Process
 from respkv.simulation.schedule import TINY_S
 from respkv.simulation.workload import Workload
@@ -85,12 +85,12 @@ class Connection:
             request.region = self.process.region
             request.is_node_starting = self.process.node is not None and self.process.node.schedule.is_starting
             if self.uses_scripts and transaction is None:
-                sent.append(maybe_in_script(words, rng, is_together=bool(self.prefix)))
+                sent.append(maybe_in_script(words, rng, is_together=is_together(self.prefix)))
             elif world.scenario.undeclared and transaction is None and words[0] not in {b"SET", b"MSET"}:
-                sent.append(with_undeclared_keys(words, is_together=bool(self.prefix)))
+                sent.append(with_undeclared_keys(words, is_together=is_together(self.prefix)))
             else:
                 sent.append(words)
-            request.is_in_script = sent[-1] is not words
+            request.is_in_script, request.is_prolonged = sent[-1] is not words, is_prolonged(sent[-1])
             if words[0] == b"SELECT" and self.has_databases:
                 self.prefix = world.scenario.prefix(int(words[1]))
             request.is_calm = words[0] in ADDING and world.is_connected()
@@ -158,13 +158,20 @@ class Connection:
             self.world.trace.note(str(request))
 
     def _note_effects(self, request: Request) -> None:
-        effects, prefix = self.world.effects, request.prefix
-        if request.words[0] != b"SELECT" and database_of(prefix) != self.world.scenario.emptied:
-            is_decided = database_of(prefix) == self.world.scenario.linearizable
-            kind = Feature.LINEARIZABLE if is_decided else Feature.TOGETHER if prefix else Feature.SPREAD
-            effects.note(kind, request.replied)
+        world, prefix, database = self.world, request.prefix, database_of(request.prefix)
+        effects, in_shards = world.effects, world.scenario.is_sharded(database)
+        if request.words[0] != b"SELECT" and database != world.scenario.emptied:
+            if database or not world.scenario.shards:
+                is_decided = database == world.scenario.linearizable
+                kind = Feature.LINEARIZABLE if is_decided else Feature.TOGETHER if prefix else Feature.SPREAD
+                effects.note(kind, request.replied)
+            elif is_sharded(prefix):
+                # Operators also use database 0, but for no key.
+                effects.note(Feature.SHARDS, request.replied)
+        if in_shards and request.is_prolonged and world.scripts_between(request.invoked, request.replied):
+            effects.note(Feature.LONG_SCRIPTS, request.replied, in_shards=True)
         if request.words[0] == b"HSETEX" or (request.words[0] == b"HPEXPIRE" and request.reply == [1]):
-            effects.note(Feature.FIELD_EXPIRY, request.replied)
+            effects.note(Feature.FIELD_EXPIRY, request.replied, in_shards=in_shards)
 
     def hang_up(self, *, process_died: bool = False, power_lost: bool = False) -> None:
         """Close the connection from the node's side. Open requests stay unanswered."""
@@ -243,6 +250,8 @@ class Client:
     def _packet(self, connection: Connection) -> list[list[bytes]]:
         """Return the next commands. The first SELECT goes alone, because it fails if the format cannot be switched."""
         scenario, rng = self._world.scenario, self._rng
+        if 0 not in scenario.databases and not connection.has_databases:
+            return [[b"SELECT", b"%d" % rng.choice(scenario.databases)]]
         if len(scenario.databases) > 1 and self._world.schedule.now >= scenario.selects_from_s:
             if connection.has_databases and rng.random() < SELECT_RATIO:
                 database = rng.choice(scenario.databases)

@@ -1,4 +1,4 @@
-"""Checks after every turn that the store of a linearizable database holds only decided writes.
+"""Checks after every turn that the store of a linearizable database, or of a shard, holds only decided writes.
 
 It does not ask the leader. A write counts as decided once a majority has logged a proposal of it. A replica that counts
 again after a start must still have the last decided proposal that it has logged, or a later one.
@@ -7,6 +7,7 @@ again after a start must still have the last decided proposal that it has logged
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -40,13 +41,15 @@ class _Vote(NamedTuple):
 class Decisions:
     """Follows the proposals in all logs, and compares the stores with them."""
 
-    def __init__(self, world: World, database: int) -> None:
+    def __init__(self, world: World, group: int, tags: Sequence[bytes] = (b"",)) -> None:
+        """`tags` precede the names of the keys."""
         self._world = world
-        self._database = database
-        self._proposal_key = proposal_key(database)
+        self._group = group
+        self._proposal_key = proposal_key(group)
         self._majority = min(quorum.n for quorum in world.scenario.all_quorums) // 2 + 1
-        layout, prefix = Layout(world.scenario.ring_size), linearizable_prefix(database)
-        self._places = [(layout.partition(prefix + key), prefix + key) for key in KEYS]
+        layout, prefix = Layout(world.scenario.ring_size), linearizable_prefix(group)
+        keys = [prefix + tag + key for tag in tags for key in KEYS]
+        self._places = [(layout.partition(key), key) for key in keys]
         self._votes: defaultdict[bytes, dict[int, _Vote]] = defaultdict(dict)
         """The votes for each proposal by the index of the machine, which counts once however many disks it has had."""
         self._decided: set[tuple[bytes, int]] = set()
@@ -58,9 +61,10 @@ class Decisions:
         self._trusted: set[tuple[int, int]] = set()
         """The index and the incarnation of the processes whose proposal was checked."""
         for process in world.processes:
-            process.on_turn = partial(self._on_turn, process)
+            process.on_turn = partial(self._on_turn, process, process.on_turn)
 
-    def _on_turn(self, process: Process, departures: Departures) -> None:
+    def _on_turn(self, process: Process, earlier_hook: Callable[[Departures], None], departures: Departures) -> None:
+        earlier_hook(departures)
         for kind, body in departures.log:
             if kind == LOG_WRITES and self._proposal_key in body:
                 pairs = msgspec.msgpack.decode(body)
@@ -118,7 +122,7 @@ class Decisions:
         votes, ring = self._votes[proposal], process.node.cluster.ring
         votes[process.index] = _Vote(process.me, self._world.schedule.now)
         # A cluster with fewer members than N has fewer replicas.
-        replicas_count = len(ring.placements[ring.layout.first(self._database)].present)
+        replicas_count = len(ring.placements[ring.layout.first(self._group)].present)
         if len(votes) >= min(self._majority, replicas_count // 2 + 1):
             for node, logged_at in votes.values():
                 self._owed[node] = max(self._owed.get(node, (ABSENT, 0.0)), (proposal, logged_at))

@@ -48,6 +48,7 @@ class Documents(Programs):
         scenario = world.scenario
         super().__init__(world, random.Random(f"documents {scenario.seed}"))
         databases = [*scenario.databases * 3, scenario.flushed or 0, *[scenario.linearizable or 0] * 2]
+        databases = [each for each in databases if each != scenario.emptied]
         count = STORIES if Feature.DOCUMENTS in scenario.features else 0
         self._stories = [Story(self.rng.choice(databases), b"{J%d}document" % number) for number in range(count)]
         self._numbers = itertools.count(1)
@@ -111,7 +112,9 @@ class Documents(Programs):
             story.requests.append(request)
             note(request)
             if has_hit(request):
-                self.world.effects.note(Feature.DOCUMENTS, request.replied)
+                self.world.effects.note(
+                    Feature.DOCUMENTS, request.replied, in_shards=self.world.scenario.is_sharded(story.database)
+                )
             yield rng.expovariate(1 / pause_s)
         reader.close()
 

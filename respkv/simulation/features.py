@@ -1,7 +1,7 @@
 """The features that mixed seeds draw, and which pairs of them a run has exercised.
 
 Rule: a feature counts when it has an effect, not when it is drawn. Two features meet if their effects are at most
-`MEETING_S` apart.
+`MEETING_S` apart. Those of `OF_KEYS` meet shards only by their effects on the keys of shards.
 """
 
 from __future__ import annotations
@@ -37,6 +37,16 @@ class Feature(enum.StrEnum):
     BACKUPS = "backups"  # A backup that succeeds begins, or a moment passes that is restored later.
     MEMBERS = "change of members"  # Partitions move to a node that joins, or from one that leaves or is replaced.
     FACTOR = "change of N"  # Partitions gain or lose copies after CONFIG SET replication-factor.
+    SHARDS = "shards"  # A client gets a reply from a database 0 with shards.
+
+
+OF_KEYS: Final = frozenset(
+    (
+        *(Feature.MAXMEMORY, Feature.NOTIFICATIONS, Feature.LONG_SCRIPTS, Feature.LARGE_COLLECTIONS),
+        *(Feature.FIELD_EXPIRY, Feature.FILTERS, Feature.DOCUMENTS, Feature.INDEXES, Feature.KIND_CHANGE),
+    )
+)
+"""The features whose effects belong to one database."""
 
 
 class Encounter(enum.StrEnum):
@@ -70,15 +80,25 @@ class Effects:
 
     def __init__(self) -> None:
         self._times: defaultdict[Feature, set[float]] = defaultdict(set)
+        self._times_in_shards: defaultdict[Feature, set[float]] = defaultdict(set)
         self.encounters: set[Encounter] = set()
 
-    def note(self, feature: Feature, now: float) -> None:
+    def note(self, feature: Feature, now: float, *, in_shards: bool = False) -> None:
         self._times[feature].add(round(now, 1))
+        if in_shards:
+            self._times_in_shards[feature].add(round(now, 1))
+
+    def _times_for(self, feature: Feature, other: Feature) -> set[float]:
+        return (self._times_in_shards if other is Feature.SHARDS and feature in OF_KEYS else self._times)[feature]
 
     def pairs(self) -> frozenset[Pair]:
         """Return the pairs of features that have met."""
         return frozenset(
             (one, other)
             for one, other in PAIRS
-            if any(abs(first - second) <= MEETING_S for first in self._times[one] for second in self._times[other])
+            if any(
+                abs(first - second) <= MEETING_S
+                for first in self._times_for(one, other)
+                for second in self._times_for(other, one)
+            )
         )

@@ -107,7 +107,9 @@ class Filters(Programs):
         if request := (yield from self._send(story, words)):
             story.additions.append(_Addition(items, request))
             if request.outcome is Outcome.DONE:
-                self.world.effects.note(Feature.FILTERS, request.replied)
+                self.world.effects.note(
+                    Feature.FILTERS, request.replied, in_shards=self.world.scenario.is_sharded(story.database)
+                )
 
     def _read(self, story: _Story) -> Program:
         items = story.items()

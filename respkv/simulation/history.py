@@ -84,6 +84,8 @@ class Request:
     """Whether it was sent between MULTI and EXEC."""
     is_in_script: bool = False
     """Whether it was sent inside a script that does nothing else."""
+    is_prolonged: bool = False
+    """Whether it was sent as a script that takes long."""
     is_calm: bool = False
     """For INCR and APPEND: whether all nodes could reach each other when it was sent."""
     is_node_starting: bool = False

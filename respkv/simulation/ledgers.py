@@ -101,7 +101,7 @@ class Ledgers(Programs):
                 script = _script_of(commands)
             case way:
                 script = prolonged(_script_of(commands), rng)
-        least = 0 if scenario.prefix(database) else 1
+        least = 0 if scenario.stored_prefix(database) else 1
         return [evaluating(script, commands if way % 2 else commands[: rng.randint(least, len(commands))])]
 
     def _deciding(self, request: Request) -> Request:

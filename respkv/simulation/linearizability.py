@@ -23,6 +23,8 @@ from typing import Final, NamedTuple
 from respkv.simulation.one_redis import Data, Run, Script, Timing, Words, error_word, keys_of, matches, outcomes
 
 UNKNOWN: Final = object()
+UNTOLD: Final = object()
+"""The reply of an operation that has surely run, as a part of a command whose reply is a sum."""
 NOTHING_DONE: Final = frozenset(
     ("NOQUORUM", "EXECABORT", "OOM", "MISCONF", "LOADING", "BUSY", "CLOCKSKEW", "NOSCRIPT", "READONLY", "CLUSTERDOWN")
 )
@@ -62,7 +64,7 @@ class Operation:
             b" ".join(word[:40] for word in words).decode(errors="replace")
             for words in self.transaction or [self.words]
         )
-        reply = "no reply" if self.reply is UNKNOWN else repr(self.reply)[:200]
+        reply = "no reply" if self.reply is UNKNOWN else "done" if self.reply is UNTOLD else repr(self.reply)[:200]
         return f"{self.invoked_s:.4f}..{self.replied_s:.4f} client {self.client}: {commands} -> {reply}"
 
 
@@ -245,7 +247,7 @@ class _Search:
             for run in self._runs(state, call, latest_s):
                 watching = _watching_after(state, call, run)
                 following = _State(state.first + complete, later >> complete, state.assumed, run.data, watching)
-                if not run.written and not call.is_watch:
+                if not run.written and not call.is_watch and call.operation.reply is not UNTOLD:
                     # A read that fits here can be moved here in any order that works.
                     return [following]
                 found.append(following)
@@ -280,7 +282,7 @@ class _Search:
             replied_s = math.inf if is_unknown else operation.replied_s
             timing = Timing(operation.invoked_s, replied_s, latest_s, self._clock_error_s)
             for run in outcomes(state.data, call.commands, replies, timing=timing, scripts=self._scripts):
-                if is_unknown or matches(run.replies, replies):
+                if is_unknown or operation.reply is UNTOLD or matches(run.replies, replies):
                     yield run
 
     def _finding(self, longest: _State, *, is_violation: bool) -> Finding:

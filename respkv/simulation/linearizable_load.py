@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 
-from respkv.databases import linearizable_prefix
+from respkv.databases import SHARDED, linearizable_prefix
 from respkv.simulation.clients import GIVE_UP_S, Connection
 from respkv.simulation.copies import held_record
 from respkv.simulation.cuts import Snapshot
@@ -15,8 +17,9 @@ from respkv.simulation.decisions import Decisions
 from respkv.simulation.features import Feature
 from respkv.simulation.history import NEVER, History, Request
 from respkv.simulation.linearizability import UNKNOWN, Operation, check
-from respkv.simulation.linearizable_workload import BLOCKING, KEYS, SCRIPTS, LinearizableWorkload, Packet
+from respkv.simulation.linearizable_workload import BLOCKING, KEYS, LinearizableWorkload, Packet
 from respkv.simulation.process import Process
+from respkv.simulation.sharded_workload import ShardedWorkload
 from respkv.simulation.world import World
 
 PROGRESS_S = 5.0
@@ -82,7 +85,7 @@ class _Client:
             return
         connection = self._connection = Connection(self._world, process, self._load.history, self._rng)
         connection.on_replies, connection.on_closed = self._on_replies, self._think
-        connection.prefix = linearizable_prefix(self._load.database)
+        connection.prefix = self._load.prefix
         self._packets.clear()
         self._send(connection, [[b"SELECT", b"%d" % self._load.database]])
 
@@ -122,9 +125,17 @@ class LinearizableLoad:
         self.database = database
         self.history = History()
         self.rng = random.Random(f"linearizable load {world.scenario.seed}")
-        self._workload = LinearizableWorkload(self.rng)
+        is_sharded = world.scenario.is_sharded(database)
+        self.prefix = SHARDED if is_sharded else linearizable_prefix(database)
+        self._workload = (
+            ShardedWorkload(self.rng, world.scenario) if is_sharded else LinearizableWorkload(self.rng, database)
+        )
         self._clients: list[_Client] = []
-        Decisions(world, database)
+        groups = self._workload.groups
+        self._probed = list({group: tag + b"probe" for tag, group in groups.items()}.values())
+        """A key of each group that the workload uses."""
+        for group in dict.fromkeys(groups.values()):
+            Decisions(world, group, [tag for tag in groups if groups[tag] == group])
 
     def start(self) -> None:
         scenario = self.world.scenario
@@ -146,39 +157,45 @@ class LinearizableLoad:
         """End the load of a cluster that was just healed. Check that it makes progress, and read all keys."""
         self._stop()
         self.world.wait_for_clocks()
-        if not self._makes_progress():
-            yield f"no write succeeded within {PROGRESS_S} s after healing"
-        if not self._succeeds(lambda: [[[b"MULTI"], *self._workload.reads(), [b"EXEC"]]], within_s=GIVE_UP_S):
+        if stalled := self._stalled_keys():
+            yield f"no write of {stalled} succeeded within {PROGRESS_S} s after healing"
+        if not self._succeeds(*(partial(self._reading, tag) for tag in self._workload.groups), within_s=GIVE_UP_S):
             yield f"the keys could not be read within {GIVE_UP_S} s after healing"
         self.world.wait(lambda: "busy" * any(client.is_waiting for client in self._clients), GIVE_UP_S)
 
-    def _makes_progress(self) -> bool:
-        """Return whether a write succeeds in time.
+    def _reading(self, tag: bytes) -> list[Packet]:
+        return [[[b"MULTI"], *self._workload.reads(tag), [b"EXEC"]]]
+
+    def _stalled_keys(self) -> list[bytes]:
+        """Write a key of each group. Return those for which no write succeeds in time.
 
         A replica that starts with a copied directory does not count until it is rebuilt, which takes a wait and a
         restart. While the others are no majority, the time has not begun, for at most `REBUILD_S`.
         """
         world, schedule = self.world, self.world.schedule
-        probes = self._probes(lambda: [[[b"INCR", b"probe"]]])
+        probes = {key: self._writers(key) for key in self._probed}
         since = schedule.now
         copies: set[Process] = set()
 
+        def stalled() -> list[bytes]:
+            return [key for key in probes if _last_success(probes[key]) < 0]
+
         def is_waiting() -> bool:
             nonlocal since
-            if Feature.COPIES in world.scenario.features and world.nodes():
-                replicas = world.primaries(linearizable_prefix(self.database))
+            for key in probes if Feature.COPIES in world.scenario.features and world.nodes() else ():
+                replicas = world.primaries(self.prefix + key)
                 for each in replicas:
                     if each.node is not None and each.node.rebuild.is_damaged:
                         copies.add(each)
                     elif each.node is not None and not each.node.rebuild.lacks_data:
                         copies.discard(each)
-                if 2 * len(copies) >= len(replicas):
+                if 2 * len(copies.intersection(replicas)) >= len(replicas):
                     since = schedule.now
-            return schedule.now < since + PROGRESS_S and all(probe.succeeded_at < 0 for probe in probes)
+            return schedule.now < since + PROGRESS_S and bool(stalled())
 
         world.wait(lambda: "none" * is_waiting(), REBUILD_S + PROGRESS_S)
         self._stop()
-        return any(probe.succeeded_at >= 0 for probe in probes)
+        return stalled()
 
     def _stop(self) -> None:
         for client in self._clients:
@@ -190,24 +207,27 @@ class LinearizableLoad:
         self._clients += probes
         return probes
 
-    def _succeeds(self, draw: Callable[[], list[Packet]], *, within_s: float) -> bool:
-        probes = self._probes(draw)
-        failure = self.world.wait(lambda: "none" * all(probe.succeeded_at < 0 for probe in probes), within_s)
+    def _writers(self, key: bytes) -> list[_Client]:
+        return self._probes(lambda: [[[b"INCR", key]]])
+
+    def _succeeds(self, *draws: Callable[[], list[Packet]], within_s: float) -> bool:
+        probes = [self._probes(draw) for draw in draws]
+        failure = self.world.wait(lambda: "none" * (min(map(_last_success, probes)) < 0), within_s)
         self._stop()
         return not failure
 
     def check_cut_link(self) -> Iterator[str]:
         """Cut a link between two replicas of a cluster at rest, in one direction or both. Writes have to go on."""
         world, schedule, rng = self.world, self.world.schedule, self.rng
-        one, other = rng.sample(world.primaries(linearizable_prefix(self.database))[:3], 2)
+        one, other = rng.sample(world.primaries(self.prefix + self._probed[0])[:3], 2)
         pairs = [(one.index, other.index), (other.index, one.index)][: rng.randint(1, 2)]
         breaks, cut_at = rng.random() < 0.5, schedule.now
         world.trace.note(f"cut {'(breaking links)' if breaks else '(stalling)'}: {pairs}")
         world.network.cut(pairs, breaks=breaks)
-        probes = self._probes(lambda: [[[b"INCR", b"probe"]]])
+        probes = [self._writers(key) for key in self._probed]
 
         def stall() -> str:
-            last = max(cut_at, *(probe.succeeded_at for probe in probes))
+            last = max(cut_at, min(map(_last_success, probes)))
             return f"no write has succeeded since {last:.3f} s" * (schedule.now > last + PROGRESS_S)
 
         world.wait(lambda: "" if stall() else "writing", LINK_CUT_S)
@@ -216,23 +236,56 @@ class LinearizableLoad:
         self._stop()
         world.network.mend(pairs, breaks=breaks)
 
+    def check_stranded_shard(self) -> Iterator[str]:
+        """Kill the majority of one shard in a cluster at rest. Another one that keeps its majority has to go on."""
+        world, schedule = self.world, self.world.schedule
+        lacking, keeping = self.rng.sample(self._probed, 2)
+        replicas, others = (world.primaries(self.prefix + key) for key in (lacking, keeping))
+        sets = itertools.combinations(replicas, (len(replicas) + 1) // 2)
+        possible = [each for each in sets if 2 * len(set(others).difference(each)) > len(others)]
+        if not possible:
+            return
+        victims = self.rng.choice(possible)
+        for process in victims:
+            process.kill()
+        stranded, probes = self._writers(lacking), self._writers(keeping)
+        if world.wait(lambda: "none" * (_last_success(probes) < 0), PROGRESS_S):
+            yield f"{keeping!r} cannot be written for {PROGRESS_S} s while another shard lacks its majority"
+        # By then all nodes know who is down.
+        schedule.run_until(schedule.now + PROGRESS_S)
+        since = schedule.now
+        schedule.run_until(since + 2.0)
+        self._stop()
+        if _last_success(stranded) >= 0:
+            yield f"{lacking!r} is written without a majority"
+        for request in self.history.requests:
+            if request.invoked > since and request.words == [b"INCR", keeping]:
+                is_late = min(request.replied, schedule.now) - request.invoked > world.settings.request_timeout / 1000
+                if is_late or str(request.reply).startswith(("NOQUORUM", "TIMEOUT")):
+                    yield f"a shard is held up while another one lacks its majority: {request}"
+        for process in victims:
+            process.start()
+
     def check_reaping(self) -> Iterator[str]:
         """Delete all keys. No node may keep a record of them."""
-        world, prefix = self.world, linearizable_prefix(self.database)
+        world, prefix = self.world, self.prefix
+        keys = [tag + key for tag in self._workload.groups for key in KEYS]
 
         def remains() -> str:
-            held = ((each, key) for each, _ in world.nodes() for key in KEYS if held_record(each, prefix + key))
+            held = ((each, key) for each, _ in world.nodes() for key in keys if held_record(each, prefix + key))
             return next((f"n{process.index} holds a record of {key!r}" for process, key in held), "")
 
-        if not self._succeeds(lambda: [[[b"DEL", *KEYS]]], within_s=PROGRESS_S):
+        if not self._succeeds(lambda: [[[b"DEL", *keys]]], within_s=PROGRESS_S):
             yield "the keys could not be deleted at rest"
         elif left := world.wait(remains, REAPING_S):
             yield f"{REAPING_S} s after all keys were deleted, {left}"
 
     def check_history(self, snapshots: Sequence[Snapshot] = ()) -> Iterator[str]:
         """Check the replies, and that each cut is a prefix of their order, plus writes that had no reply yet."""
-        operations = list(_operations(self.history))
-        reads = [self._read_of(snapshot) for snapshot in snapshots]
+        problems: list[str] = []
+        operations = list(self._workload.steps(_operations(self.history), problems))
+        yield from problems
+        reads = [self._read_of(snapshot, tag) for snapshot in snapshots for tag in self._workload.groups]
         # Nearly always, the cuts fit into the order like any other read. That takes a single search.
         if findings := self._findings(operations + reads):
             findings = self._findings(operations) if reads else findings
@@ -245,12 +298,15 @@ class LinearizableLoad:
     def _findings(self, operations: list[Operation]) -> list[str]:
         clock_error_s = self.world.skew_s() + CLOCK_TICK_S
         return [
-            each.text for each in check(operations, scripts=SCRIPTS, clock_error_s=clock_error_s, steps_max=STEPS_MAX)
+            each.text
+            for each in check(
+                operations, scripts=self._workload.scripts, clock_error_s=clock_error_s, steps_max=STEPS_MAX
+            )
         ]
 
-    def _read_of(self, snapshot: Snapshot) -> Operation:
-        reads = self._workload.reads()
-        reads += [[b"PTTL", words[1]] for words in reads if words[1] in EXPIRING_KEYS]
+    def _read_of(self, snapshot: Snapshot, tag: bytes) -> Operation:
+        reads = self._workload.reads(tag)
+        reads += [[b"PTTL", words[1]] for words in reads if words[1].removeprefix(tag) in EXPIRING_KEYS]
         return Operation(
             client=str(snapshot),
             transaction=reads,
@@ -271,6 +327,10 @@ class LinearizableLoad:
             if each.invoked_s <= read.replied_s
         ]
         return [f"{read.client}: {text}" for text in self._findings([*stopped, read])]
+
+
+def _last_success(clients: list[_Client]) -> float:
+    return max(client.succeeded_at for client in clients)
 
 
 def _operations(history: History) -> Iterator[Operation]:

@@ -15,17 +15,24 @@ from respkv.simulation.seeds import (
     sometimes_with_backups,
     with_surveys,
 )
+from respkv.simulation.sharded_scenario import linearizable_with_shards
 
 ORDINARY_RATIO = 0.01
 """The share of seeds that are ordinary ones, with all their workloads beside the linearizable database."""
+SHARDS_RATIO = 1 / 3
 DEPOSING = ("kill", "power", "isolate", "isolate", "cut")
 """Faults that change the leader. Every scenario with faults has one of them."""
 NETWORK = frozenset(("isolate", "cut", "reset", "slow-link"))
 EXTREMES = ("one", "quorum", "all")
 
 
-def draw_linearizable(seed: int, *, nodes: int | None = None) -> Scenario:
-    return with_paging(_draw(seed, nodes=nodes))
+def draw_linearizable(seed: int, *, nodes: int | None = None, has_shards: bool = False) -> Scenario:
+    """`has_shards` gives the seed shards even if it has not drawn them. An ordinary seed never has any."""
+    scenario = with_paging(_draw(seed, nodes=nodes))
+    is_sharded = has_shards or random.Random(f"shards {seed}").random() < SHARDS_RATIO
+    return (
+        linearizable_with_shards(scenario, adds_node=nodes is None) if is_sharded and not scenario.clients else scenario
+    )
 
 
 def _draw(seed: int, *, nodes: int | None) -> Scenario:

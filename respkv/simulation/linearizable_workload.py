@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import random
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from xxhash import xxh3_64_hexdigest
 
+from respkv.simulation.linearizability import Operation
 from respkv.simulation.one_redis import Script, Words
 
 Packet = list[list[bytes]]
@@ -90,9 +91,14 @@ RECENT_LEN = 4
 class LinearizableWorkload:
     """Draws the commands of one run."""
 
-    def __init__(self, rng: random.Random) -> None:
+    def __init__(self, rng: random.Random, database: int, *, wanted: Sequence[str] = ()) -> None:
+        """`wanted` names families that the run has to use."""
         self._rng = rng
-        families = rng.sample(sorted(FAMILIES), rng.choice((1, 2, 2, 3)))
+        self.groups = {b"": database}
+        """What precedes the names of the keys, and the group (see `databases`) that decides about these keys."""
+        self.scripts = SCRIPTS
+        drawn = rng.sample(sorted(FAMILIES), rng.choice((1, 2, 2, 3)))
+        families = dict.fromkeys([*wanted, *drawn[bool(wanted) :]])
         self._patterns = [pattern.encode().split() for name in families for pattern in FAMILIES[name].split(", ")]
         self._keys = [key for key in KEYS if any(key in pattern for pattern in self._patterns)]
         self._number = 0
@@ -110,9 +116,13 @@ class LinearizableWorkload:
         transaction = [[b"MULTI"], *commands, [b"EXEC"]]
         return [transaction] if kind < 0.9 else [[[b"WATCH", rng.choice(self._keys)]], transaction]
 
-    def reads(self) -> Packet:
-        """Return commands that read all keys of the run."""
+    def reads(self, tag: bytes) -> Packet:
+        """Return commands that read all keys of the run that begin with a tag of `groups`."""
         return [self._fill(pattern) for pattern in self._patterns if pattern[0] in READS]
+
+    def steps(self, operations: Iterable[Operation], problems: list[str]) -> Iterator[Operation]:
+        """Yield what has to take effect as one step each. Add a problem for an operation that had to be refused."""
+        yield from operations
 
     def _command(self) -> list[bytes]:
         return self._fill(self._rng.choice(self._patterns))

@@ -20,6 +20,7 @@ CALLS: Final = (70, 70, 270)
 collection."""
 LONG_RATIO: Final = 0.15
 SHORT_RATIO: Final = 0.1
+_LOOP: Final = b"for _ = 1, "
 _FORWARDING: Final = b"return redis.pcall(unpack(ARGV))"
 _AFTER_ANOTHER_KEY: Final = b"redis.call('EXISTS', ARGV[1]) return redis.pcall(unpack(ARGV, 2))"
 """In the spread database, the version check names the first key that a script uses."""
@@ -32,7 +33,11 @@ def ticking_clock() -> Callable[[], float]:
 
 def prolonged(script: bytes, rng: random.Random) -> bytes:
     """Return a script that does the same, and takes long."""
-    return b"for _ = 1, %d do redis.call('PING') end %b" % (rng.choice(CALLS), script)
+    return b"%b%d do redis.call('PING') end %b" % (_LOOP, rng.choice(CALLS), script)
+
+
+def is_prolonged(words: list[bytes]) -> bool:
+    return words[0] == b"EVAL" and words[1].startswith(_LOOP)
 
 
 def maybe_in_script(words: list[bytes], rng: random.Random, *, is_together: bool) -> list[bytes]:

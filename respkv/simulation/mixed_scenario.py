@@ -14,6 +14,7 @@ from respkv.simulation.paging_scenario import with_paging
 from respkv.simulation.region_scenario import KINDS, NAMES, WIDE
 from respkv.simulation.scenario import BUSY_TURN_S, STOCKED, TURN_S, Scenario
 from respkv.simulation.seeds import QUORUMS, draw_cached_ratio, with_backups, with_surveys
+from respkv.simulation.sharded_scenario import mixed_with_shards
 
 RATIOS: Final = {
     **dict.fromkeys(Feature, 0.35),
@@ -26,6 +27,7 @@ RATIOS: Final = {
     Feature.BACKUPS: 0.25,
     Feature.MEMBERS: 0.2,
     Feature.FACTOR: 0.15,
+    Feature.SHARDS: 0.25,
 }
 """How often each feature is drawn. A long absence makes a seed twice as expensive, and so does a change of members."""
 NODES: Final = (1, 2, 2, *[3] * 14, 4, 4, 5)
@@ -61,11 +63,11 @@ def draw_features(seed: int, *, forced: Collection[Feature] = ()) -> frozenset[F
 
 def draw_mixed(seed: int, *, forced: Collection[Feature] = (), without: Collection[Feature] = ()) -> Scenario:
     scenario = draw_without_stock(seed, forced=forced, without=without)
-    return with_paging(_beyond_memory(scenario, random.Random(f"mixed memory {seed}")))
+    return mixed_with_shards(with_paging(_beyond_memory(scenario, random.Random(f"mixed memory {seed}"))))
 
 
 def draw_without_stock(seed: int, *, forced: Collection[Feature] = (), without: Collection[Feature] = ()) -> Scenario:
-    """Draw the features of a mixed seed, but not what `_beyond_memory` adds. Such a scenario is cheaper to play."""
+    """Draw the features of a mixed seed, but no shards and nothing of `_beyond_memory`. It is cheaper to play."""
     rng, features = random.Random(f"mixed scenario {seed}"), draw_features(seed, forced=forced).difference(without)
     is_long = Feature.ABSENCE in features
     scenario = Scenario(
@@ -221,7 +223,7 @@ def _survives_loss(scenario: Scenario) -> bool:
     """
     factor = min((scenario.settings().replication_factor, *scenario.factors))
     copies = sum(min(factor, size) for size in Counter(scenario.regions or [""] * scenario.nodes).values())
-    needs_majority = not scenario.features.isdisjoint((Feature.LINEARIZABLE, Feature.KIND_CHANGE))
+    needs_majority = not scenario.features.isdisjoint((Feature.LINEARIZABLE, Feature.KIND_CHANGE, Feature.SHARDS))
     return copies >= 3 if needs_majority or scenario.regions else scenario.nodes >= 3
 
 

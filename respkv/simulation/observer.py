@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from respkv.databases import is_sharded
 from respkv.node.node import Node
 from respkv.simulation.features import Feature
 from respkv.simulation.programs import Program, Programs
@@ -20,7 +21,7 @@ class Observer(Programs):
 
     def _look(self) -> Program:
         world = self.world
-        last: dict[tuple[int, int, Feature], int] = {}
+        last: dict[tuple[int, int, Feature, bool], int] = {}
         while not self.is_over:
             yield LOOK_S
             now = world.schedule.now
@@ -32,10 +33,11 @@ class Observer(Programs):
                     Feature.EVICTION: node.statistics.evicted_keys,
                     Feature.LARGE_COLLECTIONS: node.store.elements.large_bytes,
                 }
-                for feature, count in counts.items():
-                    if count != last.get((process.index, process.incarnation, feature), 0):
-                        last[process.index, process.incarnation, feature] = count
-                        world.effects.note(feature, now)
+                for in_shards, figures in ((False, counts), (True, _figures_of_shards(node))):
+                    for feature, figure in figures.items():
+                        if figure != last.get((process.index, process.incarnation, feature, in_shards), 0):
+                            last[process.index, process.incarnation, feature, in_shards] = figure
+                            world.effects.note(feature, now, in_shards=in_shards)
             if world.scripts_between(now - LOOK_S, now):
                 world.effects.note(Feature.LONG_SCRIPTS, now)
 
@@ -50,3 +52,13 @@ class Observer(Programs):
         is_resized = any(len(before) != len(after) for before, after in ring.transfers)
         if is_resized and node.settings.replication_factor != factor:
             yield Feature.FACTOR
+
+
+def _figures_of_shards(node: Node) -> dict[Feature, int]:
+    """Count the keys of shards that are not in memory, and their large collections that are."""
+    store = node.store
+    if not node.cluster.ring.shards:
+        return {}
+    unloaded = (max(store.key_counts.live[each] - len(store.shards[each]), 0) for each in range(store.layout.ring_size))
+    parts = (part for key, each in store.elements.view().items() if is_sharded(key) for part in each.parts.values())
+    return {Feature.MAXMEMORY: sum(unloaded), Feature.LARGE_COLLECTIONS: sum(part.is_divided() for part in parts)}

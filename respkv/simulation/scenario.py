@@ -11,7 +11,7 @@ from respkv import formats
 from respkv.config.directives import BY_NAME
 from respkv.config.quorums import Quorums, configured_quorums
 from respkv.config.settings import Settings
-from respkv.databases import prefix_for
+from respkv.databases import SHARDED, linearizable_prefix, prefix_for
 from respkv.node.restore import ROWS_BEFORE_SERVING
 from respkv.simulation.features import Feature
 
@@ -93,6 +93,10 @@ class Scenario:
     """The database that evicts keys above its limit, if any."""
     linearizable: int | None = None
     """The linearizable database, if any. It has clients of its own."""
+    shards: int = 0
+    """`db0-shards`, if database 0 is spread and is `linearizable` or `emptied`. It is then none of `databases`."""
+    strands_shard: bool = False
+    """Whether one shard loses its majority at the end, to check that another one goes on."""
     emptied: int | None = None
     """The database that is filled and emptied in rounds, and may change its kind. It has clients of its own, too."""
     flushed: int | None = None
@@ -199,6 +203,8 @@ class Scenario:
             settings.assign(BY_NAME[name], text.split())
         if self.linearizable is not None:
             settings.assign(BY_NAME[f"db{self.linearizable}-consistency"], ["linearizable"])
+        if self.shards:
+            settings.assign(BY_NAME["db0-shards"], [str(self.shards)])
         # The directive does not allow a value this small, but a few seconds of load must fill several memtables.
         settings.memtable_size = self.memtable_bytes
         settings.ring_size = self.ring_size
@@ -253,6 +259,16 @@ class Scenario:
     def prefix(self, database: int) -> bytes:
         """Return what precedes the stored names of the keys of a database."""
         return prefix_for(database, is_spread=self.directives.get("cluster-enabled") != "no")
+
+    def stored_prefix(self, database: int) -> bytes:
+        """Return the same as `prefix`, except for the linearizable database, whose keys have a prefix of their own."""
+        if self.is_sharded(database):
+            return SHARDED
+        return linearizable_prefix(database) if database == self.linearizable else self.prefix(database)
+
+    def is_sharded(self, database: int) -> bool:
+        """Return whether a database has shards for the whole run."""
+        return bool(self.shards) and database == self.linearizable == 0
 
     @property
     def is_strict(self) -> bool:
@@ -414,6 +430,7 @@ class Scenario:
                 "paging",
                 "reaps",
                 "rules",
+                "strands_shard",
                 "workers_wait",
             )
             if getattr(self, name)
@@ -422,7 +439,7 @@ class Scenario:
         if self.regions:
             sizes = ",".join(f"{region}:{count}" for region, count in Counter(self.regions).items())
             features.append(f"regions={sizes} round-trip={self.round_trip_s * 1000:.0f}ms")
-        for name in ("spared", "leaving", "lost", "backups", "restores"):
+        for name in ("spared", "leaving", "lost", "backups", "restores", "shards"):
             features += [f"{name}={getattr(self, name)}"] if getattr(self, name) else []
         if self.replaced is not None:
             features.append(f"replaced=n{self.replaced}")
@@ -434,6 +451,8 @@ class Scenario:
             features.append(f"cache={self.cache}")
         if self.linearizable is not None:
             features.append(f"linearizable={self.linearizable}")
+        if self.emptied == 0:
+            features.append("emptied=0")
         if self.newest_format != formats.NEWEST:
             features.append(f"newest-format={self.newest_format}")
         if self.first_format != formats.NEWEST:

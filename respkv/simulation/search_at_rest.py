@@ -12,7 +12,7 @@ import random
 from collections.abc import Iterator
 from typing import Final
 
-from respkv.databases import linearizable_prefix, shown, stored
+from respkv.databases import shown, stored
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.kinds.documents import DOCUMENT_KIND
 from respkv.datatypes.kinds.hashes import HASH_KIND
@@ -107,8 +107,7 @@ def _check_rows(world: World, story: Story, process: Process, rng: random.Random
     process.go_on()
     if world.wait(lambda: "behind" * bool(index.backlog or not index.is_built), CATCH_UP_S, step_s=0.01):
         yield f"the index {story.name!r} does not catch up"
-    now_ms, prefix = process.clock.read(world.schedule.now), world.scenario.prefix(story.database)
-    prefix = linearizable_prefix(story.database) if story.database == world.scenario.linearizable else prefix
+    now_ms, prefix = process.clock.read(world.schedule.now), world.scenario.stored_prefix(story.database)
     partitions = frozenset(node.store.layout.partitions_behind(prefix))
     records = {key: held_record(process, stored(prefix, key)) for key in [*story.old, *story.changes]}
     held = {key: found for key, record in records.items() if (found := _document(story, record, now_ms))}

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from respkv import formats
-from respkv.databases import linearizable_prefix, stored
+from respkv.databases import stored
 from respkv.simulation import copies, search_at_rest
 from respkv.simulation.clients import Reader
 from respkv.simulation.features import Feature
@@ -56,6 +56,7 @@ class Searches(Programs):
         scenario = world.scenario
         super().__init__(world, rng := random.Random(f"searches {scenario.seed}"))
         databases = [0, *scenario.databases, scenario.searched or 0, *[scenario.linearizable or 0] * 2]
+        databases = [each for each in databases if each != scenario.emptied]
         count = rng.choice((1, 1, 2)) * (Feature.INDEXES in scenario.features)
         self._stories = [
             Story(database, b"D%d" % number, draw_schema(rng))
@@ -89,7 +90,7 @@ class Searches(Programs):
         world = self.world
         for story in self._stories:
             if story.database == world.scenario.linearizable:
-                for key in (stored(linearizable_prefix(story.database), name) for name in story.old):
+                for key in (stored(world.scenario.stored_prefix(story.database), name) for name in story.old):
                     for process in world.primaries(key):
                         if not copies.held_record(process, key):
                             return f"n{process.index} has not stored {key!r}"
@@ -265,7 +266,9 @@ class Searches(Programs):
         for request in requests:
             story.queries.append(Query(request, question, is_about_old))
             if request.outcome is Outcome.DONE:
-                self.world.effects.note(Feature.INDEXES, request.replied)
+                self.world.effects.note(
+                    Feature.INDEXES, request.replied, in_shards=self.world.scenario.is_sharded(story.database)
+                )
 
     # --- Definitions.
 

@@ -71,7 +71,9 @@ class ShortRun:
         self._rng = random.Random(f"region run {world.scenario.seed}")
         self._workload = Workload(self._fork(), world.scenario)
         self._canaries = Canaries(world, self._fork())
-        self._beside: list[Canaries | Programs] = [self._canaries] if world.scenario.regions else []
+        self._beside: list[Canaries | Programs] = (
+            [self._canaries] if world.scenario.regions and not world.scenario.shards else []
+        )
         """What runs beside the workload."""
         self._searches = Searches(world)
         if Feature.INDEXES in world.scenario.features:
@@ -113,7 +115,13 @@ class ShortRun:
         world.start()
         if obstacle := world.wait(self._why_not_started, START_S):
             return f"{START_S} s after the start, {obstacle}"
-        if scenario.newcomers and not scenario.flushes and not scenario.loses_power and scenario.cache != 0:
+        if (
+            scenario.newcomers
+            and not scenario.flushes
+            and not scenario.loses_power
+            and scenario.cache != 0
+            and not scenario.shards
+        ):
             self._canaries.precede_newcomers()
         if obstacle := self._stock.prepare() or self._searches.prepare():
             return f"before the first fault, {obstacle}"

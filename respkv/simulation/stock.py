@@ -50,7 +50,9 @@ class Stock(Programs):
         scenario = world.scenario
         self._own = scenario.stocked or 0
         """The database that has nothing but stock."""
-        self._databases = [each for each in (0, self._own) if self._own and each != scenario.cache]
+        self._databases = [
+            each for each in (0, self._own) if self._own and each not in {scenario.cache, scenario.emptied}
+        ]
         self._holders: list[Process] = []
         """The processes that have always held the stock of that database."""
         self._requests: list[Request] = []
@@ -77,7 +79,9 @@ class Stock(Programs):
 
     def _why_not_safe(self) -> str:
         world = self.world
-        for key in (stored(world.scenario.prefix(database), key) for database in self._databases for key in KEYS):
+        for key in (
+            stored(world.scenario.stored_prefix(database), key) for database in self._databases for key in KEYS
+        ):
             for process in world.primaries(key):
                 if not held_record(process, key) or _has_unsynced(process.disk):
                     return f"n{process.index} has not synced {key!r}"
@@ -122,7 +126,8 @@ class Stock(Programs):
         scenario, reply = self.world.scenario, request.reply
         match request.words:
             case [b"GET", key]:
-                return reply == self._value(key) or (reply is None and bool(scenario.faults) and not scenario.is_strict)
+                may_miss = bool(scenario.faults) and not scenario.is_strict and database != scenario.linearizable
+                return reply == self._value(key) or (reply is None and may_miss)
             case [b"DBSIZE"]:
                 return reply == len(KEYS) or (database == 0 and isinstance(reply, int) and reply > len(KEYS))
             case [b"RANDOMKEY"]:

@@ -55,5 +55,6 @@ class Subscribers(Programs):
             subscriber.close()
 
     def _on_event(self, channel: bytes, key: bytes) -> None:
-        self.world.effects.note(Feature.NOTIFICATIONS, self.world.schedule.now)
-        self.heard.add((int(channel.removeprefix(_CHANNELS).partition(b"__")[0]), key))
+        world, database = self.world, int(channel.removeprefix(_CHANNELS).partition(b"__")[0])
+        world.effects.note(Feature.NOTIFICATIONS, world.schedule.now, in_shards=world.scenario.is_sharded(database))
+        self.heard.add((database, key))

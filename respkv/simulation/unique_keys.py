@@ -1,7 +1,7 @@
 """Commands of several steps on keys that are written once, and the check that "nothing was done" is true.
 
 Rule 1: an acknowledged key is there in the end, unless a command that may remove it was not refused. This also holds if
-its database has changed between available and linearizable meanwhile.
+its database has changed between available and linearizable meanwhile, or has got other shards.
 Rule 2: a refused command has written no key, and has caused no keyspace event.
 Rule 3: a value that moves to another key is in at least one of the two.
 Rule 4: a cluster at rest can change its ring.
@@ -26,6 +26,7 @@ from respkv.simulation.history import NEVER, Outcome, Request
 from respkv.simulation.long_scripts import prolonged
 from respkv.simulation.programs import Packet, Program, Programs, Wait
 from respkv.simulation.promises import SAME_MOMENT_S, is_excused, may_be_lost
+from respkv.simulation.sharded_scenario import SHARD_COUNTS
 from respkv.simulation.subscribers import Subscribers
 from respkv.simulation.world import World
 
@@ -117,7 +118,17 @@ class UniqueKeys(Programs):
         if write is None or write.outcome is not Outcome.DONE:
             return None
         self._expected[key] = _Expected(write, [(database, key)])
+        if self.world.scenario.shards and database == self.world.scenario.emptied:
+            self._note_kind(write, database)
         return write
+
+    def _note_kind(self, write: Request, database: int) -> None:
+        """Note which kind of database has taken a write. With shards, no other client may use that kind."""
+        node = self.world.processes[write.node].node
+        if node is not None and database in node.cluster.ring.linearizable:
+            self.world.effects.note(Feature.LINEARIZABLE if database else Feature.SHARDS, write.replied)
+        elif node is not None and not database:
+            self.world.effects.note(Feature.SPREAD, write.replied)
 
     # --- Commands with keys in several homes.
 
@@ -170,6 +181,9 @@ class UniqueKeys(Programs):
         packets = [[words], [[b"MULTI"], words, [b"EXEC"]], [[b"EVAL", script, b"1", key, *words]]]
         if Feature.LONG_SCRIPTS in scenario.features:
             packets += [[[b"EVAL", prolonged(script, rng), b"1", key, *words]]] * 3
+        if not database:
+            # A plain SET in the spread database has no leader that could refuse it, and may go to fallbacks.
+            packets += [[[b"SET", key, b"1"]]] * len(packets)
         yield from self._write(database, key, rng.choice(packets))
 
     def _switch(self, database: int) -> Program:
@@ -177,9 +191,12 @@ class UniqueKeys(Programs):
         yield self.rng.uniform(0.0, 0.1)
         is_linearizable = any(database in node.cluster.ring.linearizable for _, node in world.nodes())
         self._aim_fault()
-        requests = yield from self.call(0, [_switching(database, to_linearizable=not is_linearizable)])
+        words = _switching(database, to_linearizable=not is_linearizable)
+        if not database and self.rng.random() < 0.5:
+            words = [*_switching(0, to_linearizable=True), b"db0-shards", b"%d" % self.rng.choice(SHARD_COUNTS)]
+        requests = yield from self.call(0, [words])
         if requests and requests[0].outcome is Outcome.DONE:
-            world.effects.note(Feature.KIND_CHANGE, world.schedule.now)
+            world.effects.note(Feature.KIND_CHANGE, world.schedule.now, in_shards=not database)
 
     def _flush(self, database: int, keys: list[bytes]) -> Program:
         self._aim_fault()

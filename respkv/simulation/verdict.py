@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from respkv.databases import database_of, shown
+from respkv.databases import SHARDED, database_of, shown
 from respkv.ids import NodeId
 from respkv.placement.layout import Layout
 from respkv.simulation import caches, copies, cut_promises, elements, field_deadlines, groups, promises
@@ -128,6 +128,7 @@ def _judge(scenario: Scenario, *, keep_trace: bool) -> Verdict:
 
 def _with_database_names(text: str, scenario: Scenario) -> str:
     """Show the prefixes of stored keys as `db3/`."""
+    text = text.replace(repr(SHARDED)[2:-1], "db0/")
     for database in scenario.databases:
         if prefix := scenario.prefix(database):
             text = text.replace(repr(prefix)[2:-1], f"db{database}/")
@@ -166,10 +167,14 @@ def _play_alone(world: World, load: LinearizableLoad, backups: Backups) -> Itera
     yield from load.finish()
     backups.wait_for_logs()
     yield from backups.check_cuts()
-    if (scenario.cuts_link or scenario.reaps) and (unrest := world.wait(world.unrest, REST_S)):
+    if (scenario.cuts_link or scenario.reaps or scenario.strands_shard) and (
+        unrest := world.wait(world.unrest, REST_S)
+    ):
         yield f"not at rest {REST_S} s after everything was healed: {unrest}"
     elif scenario.cuts_link:
         yield from load.check_cut_link()
+    elif scenario.strands_shard:
+        yield from load.check_stranded_shard()
     elif scenario.reaps:
         yield from load.check_reaping()
     if scenario.paging and not world.wait(world.unrest, REST_S):

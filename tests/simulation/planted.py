@@ -24,6 +24,7 @@ from respkv.simulation.mixed_scenario import RING_CHANGES, draw_mixed, draw_with
 from respkv.simulation.paging_scenario import mostly_collections
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.seeds import RARE
+from respkv.simulation.sharded_scenario import mixed_with_shards
 from respkv.simulation.verdict import Verdict, play
 from tests.cluster import test_ring_paxos
 from tests.datatypes import test_documents, test_packed_hashes
@@ -371,11 +372,11 @@ others."""
 
 def adapt(scenario: Scenario, bug: Bug) -> Scenario:
     """Return a scenario in which a bug can show."""
-    # Indexes and the stock change the faults of a seed. Like backups and changes of the ring they take time, and few
-    # bugs need them.
+    # Indexes and the stock change the faults of a seed. Like backups, shards and changes of the ring they take time,
+    # and few bugs need them.
     if scenario.features:
-        scenario = draw_without_stock(scenario.seed, without={Feature.INDEXES, *RING_CHANGES} - bug.features)
-        scenario = replace(scenario, **bug.changes)
+        unneeded = {Feature.INDEXES, Feature.SHARDS, *RING_CHANGES} - bug.features
+        scenario = replace(mixed_with_shards(draw_without_stock(scenario.seed, without=unneeded)), **bug.changes)
     scenario = scenario.without_backups()
     if getmodule(bug.patches) is sections:
         return mostly_collections(scenario)
