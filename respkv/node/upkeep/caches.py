@@ -213,10 +213,11 @@ class Caches:
                 self._own.append(_Watched(quota, databases=1 << database))
 
     def _led_in(self, databases: int) -> list[int]:
-        """Return the partitions of some databases that this node leads."""
+        """Return the partitions of some databases that this node leads, without the hidden ones of shards."""
         layout, is_spread = self._local.store.layout, self._local.cluster.is_spread
         unused = layout.together(0) if is_spread else range(layout.ring_size)
-        return [each for each in self._led if databases >> layout.database(each) & 1 and each not in unused]
+        led = [each for each in self._led if each < layout.shards_start and each not in unused]
+        return [each for each in led if databases >> layout.database(each) & 1]
 
     def _send(self, step: Rpc) -> None:
         """Send an RPC whose answer does not matter, because the next one follows soon."""
