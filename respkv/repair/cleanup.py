@@ -12,6 +12,8 @@ Rule 4: a replica drops the copies of a node that was removed from the ring if t
 Rule 5: the copies of a region that has left go to another one. They are compared by hash trees, because a list of all
 keys would be too much for the wide link.
 Rule 6: a record that fits no frame stays, and its partition is tried again. The other copies do not wait for it.
+Rule 7: no node holds the promise and the proposal of a shard that no longer exists, so they are just deleted. They name
+no write, because the shards change only while the database is empty.
 """
 
 from __future__ import annotations
@@ -91,6 +93,11 @@ class Cleanup:
         if (local.replica.rebuilding and not local.cluster.has_old_copies) or not local.cluster.is_founded:
             return
         store = local.store
+        unplaced = range(store.layout.shards_start + local.cluster.ring.shards, store.layout.count)
+        if former := [key for number in unplaced for key, record in store.records(number).items() if record]:
+            if not local.cluster.is_ring_saved():
+                return  # A restart would bring those shards back.
+            delete_copies(former, store=store, turn=local.turn)
         found = [
             number
             for number in local.table.ring.partitions
