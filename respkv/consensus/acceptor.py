@@ -29,7 +29,7 @@ from respkv.consensus.ballots import (
 from respkv.consensus.messages import BALLOT, Answer, Question, Verdict
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica, check_pairs
-from respkv.databases import GROUPS, linearizable_prefix
+from respkv.databases import DATABASES, GROUPS, linearizable_prefix
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.storage.log_format import LOG_WRITES
@@ -137,9 +137,13 @@ class Acceptor:
         if kind == Kind.SHOW:
             return None
         ballot, promised = ballot_of(question.record), self.ballot(group)
-        is_takeover = kind is Kind.CANVASS or kind is Kind.PROMISE
-        if is_takeover and ballot != promised and table.first_live[home] != source:
-            return Answer(Verdict.OTHER_LEADER)
+        if (kind is Kind.CANVASS or kind is Kind.PROMISE) and ballot != promised:
+            if table.first_live[home] != source:
+                return Answer(Verdict.OTHER_LEADER)
+            # The next shards use the same hidden keys on other replicas. Their ballots are above all from before the
+            # seal, but a later one could be higher, and its proposal would then replace theirs in a repair or a backup.
+            if group >= DATABASES and self._coordinator.writes.is_sealed(0):
+                return Answer(Verdict.UNABLE)
         return Answer(Verdict.OUTBID, self.promise(group)) if ballot < promised else None
 
     def _lacks_room(self, question: Question) -> bool:

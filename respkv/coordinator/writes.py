@@ -121,6 +121,9 @@ class Writes:
         """Let this node lead no writes in these databases, and again in all others."""
         self._sealed = databases
 
+    def is_sealed(self, database: int) -> bool:
+        return database in self._sealed
+
     def is_sending(self, database: int) -> bool:
         """Return whether a replica or another region has yet to acknowledge a write of a key of a database."""
         sent = [items for items, _ in self._sent()] + [batch.items for batch in self._opened]
