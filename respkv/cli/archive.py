@@ -30,7 +30,7 @@ from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, complain, new_table, print_
 from respkv.client.units import show_bytes, show_databases
 from respkv.config import shared_config
 from respkv.config.conf_file import line_for
-from respkv.config.database_directives import LINEARIZABLE
+from respkv.config.database_directives import LINEARIZABLE, SHARDS
 from respkv.config.directives import SHARED
 from respkv.config.settings import Settings
 from respkv.copying.archive_words import explain, show_stretches, show_time
@@ -199,6 +199,8 @@ def _print_configuration(moment: ArchivedMoment) -> int:
     # These directives are stored in the ring, not in the shared config.
     if not cut.ring.is_spread:
         print("cluster-enabled no")
+    if cut.ring.shards or cut.ring.db0_shards != defaults.db0_shards:
+        print(f"{SHARDS} {cut.ring.db0_shards}")
     for number in cut.ring.linearizable:
         print(f"db{number}-consistency {LINEARIZABLE}")
     for name, rules in sorted(shared_config.users_in(cut.config).items()):

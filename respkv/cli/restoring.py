@@ -190,7 +190,8 @@ def _check_linearizable(cluster: RedisNode, numbers: set[int]) -> None:
         pairs = " ".join(f"db{number}-consistency linearizable" for number in lacking)
         raise RefusedError(
             "nothing was written, because the file has keys of linearizable databases that are available in the "
-            f"cluster. Send `CONFIG SET {pairs}` first. `--database N --into M` restores into a database of any kind"
+            f"cluster. Send `CONFIG SET {pairs}` first. To convert a database to an available one, restore it with "
+            f"`--database {lacking[0]} --into {lacking[0]}`"
         )
 
 

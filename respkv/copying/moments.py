@@ -20,7 +20,7 @@ from respkv.client.redis_node import REPEATED, RedisNode
 from respkv.client.units import show_duration
 from respkv.errors import DamageError, RefusedError, RespkvError
 from respkv.ids import NodeId
-from respkv.moments.coverage import Coverage
+from respkv.moments.coverage import Coverage, why_uncovered
 from respkv.moments.cut import ConsistentCut, ShareRange
 from respkv.moments.shares import TRAILER_BYTES, Summary, read_summary, summary_bytes
 from respkv.moments.taking import AWAY, BUSY, LEASE_S, NO_SHARE, RANGES_MAX, READ_BYTES_MAX, Moment
@@ -67,8 +67,11 @@ class LiveShares:
                 raise ShareLostError(show_reasons(lost))
             if refusals:
                 raise NoMomentError(show_reasons(refusals))
-        if cut is None or cut.coverage == Coverage.NONE:
-            raise RefusedError(f"too many replicas of some keys are missing: {show_reasons(self.absent)}")
+        if cut is None:
+            raise RefusedError(f"no node has a share of the moment: {show_reasons(self.absent)}")
+        if cut.coverage == Coverage.NONE:
+            lack = why_uncovered(cut.ring.holders.difference(cut.missing), ring=cut.ring)
+            raise RefusedError(f"{lack}: {show_reasons(self.absent)}")
         return cut
 
     def _read_summaries(self, sizes: dict[NodeId, int]) -> dict[NodeId, Summary]:

@@ -173,11 +173,16 @@ class Change:
     def _refusal(self, held: Mapping[NodeId, Holding]) -> ClientError:
         if holders := [node for node, each in held.items() if each.keys_count and not each.is_counting]:
             has_shards = not self._database and self._local.cluster.is_spread
+            advice = (
+                "To convert it, stop its writers, run `respkv backup FILE`, send FLUSHDB, make the change, and run "
+                "`respkv restore FILE --database 0 --into 0`"
+                if has_shards
+                else "Copy it to another database with `respkv import --into`, "
+                f"or delete its keys with SELECT {self._database} and FLUSHDB"
+            )
             return ClientError(
                 f"database {self._database} has keys on {_names(holders)}, and its consistency "
-                f"{'and its shards ' if has_shards else ''}can only change "
-                "while it is empty. Copy it to another database with `respkv import --into`, "
-                f"or delete its keys with SELECT {self._database} and FLUSHDB"
+                f"{'and its shards ' if has_shards else ''}can only change while it is empty. {advice}"
             )
         if counting := [node for node, each in held.items() if each.is_counting]:
             return _unchanged(f"node {counting[0][:8]} is still counting its keys, so try again later")

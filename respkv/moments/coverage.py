@@ -6,6 +6,7 @@ import enum
 from collections.abc import Set as AbstractSet
 
 from respkv.config.shared_config import SharedConfig, effective_sloppy, quorums_among
+from respkv.databases import name_of_group
 from respkv.ids import NodeId
 from respkv.placement.ring import Ring
 
@@ -14,7 +15,7 @@ class Coverage(enum.IntEnum):
     """How completely some nodes hold the cluster's data, from the worst to the best."""
 
     NONE = 0
-    """All replicas of some keys are missing, or a linearizable database lacks its majority."""
+    """All replicas of some keys are missing, or a linearizable database or a shard lacks its majority."""
     DOUBTFUL = 1
     """In some region, the missing nodes (replicas or fallbacks) could have formed a write quorum by themselves."""
     WHOLE = 2
@@ -29,11 +30,23 @@ def coverage_of(nodes: AbstractSet[NodeId], *, ring: Ring, config: SharedConfig)
     return min(_of_replicas(nodes, replicas, database, ring=ring, config=config) for database, replicas in found)
 
 
+def why_uncovered(nodes: AbstractSet[NodeId], *, ring: Ring) -> str:
+    """Return what some nodes lack if their coverage is NONE."""
+    for group, partitions in ring.deciding.items():
+        if not _has_majority(nodes, ring.placements[partitions[0]].present):
+            return f"{name_of_group(group)} lacks a majority of its replicas"
+    return "too many replicas of some keys are missing"
+
+
+def _has_majority(nodes: AbstractSet[NodeId], replicas: tuple[NodeId, ...]) -> bool:
+    return 2 * len(nodes & set(replicas)) > len(replicas)
+
+
 def _of_replicas(
     nodes: AbstractSet[NodeId], replicas: tuple[NodeId, ...], database: int, *, ring: Ring, config: SharedConfig
 ) -> Coverage:
     if database in ring.linearizable:
-        return Coverage.WHOLE if 2 * len(nodes & set(replicas)) > len(replicas) else Coverage.NONE
+        return Coverage.WHOLE if _has_majority(nodes, replicas) else Coverage.NONE
     if nodes.isdisjoint(replicas):
         return Coverage.NONE
     for region in ring.regions:
