@@ -383,9 +383,9 @@ class Cluster:
     """With `no`, database 0 behaves like one Redis, as the others do, and clients see a standalone server. The nodes
     still form a cluster. It only counts when the cluster is founded."""
     db0_shards = Integer(str(SHARDS_DEFAULT), minimum=1, maximum=SHARDS_MAX, unit="shards", check=ring_size_problem)
-    """Into how many shards a spread database 0 is divided while db0-consistency is `linearizable`: a power of two. Raise
-    it to one or two for each member that you plan. It belongs to the cluster, and while there are shards it can only
-    change if the database is empty. In a file, it only counts when the cluster is founded."""
+    """Into how many shards a spread database 0 is divided while db0-consistency is `linearizable`: a power of two.
+    Raise it to one or two for each member that you plan. It belongs to the cluster, and while there are shards it can
+    only change if the database is empty. In a file, it only counts when the cluster is founded."""
 
 
 class QuorumRules:

@@ -161,7 +161,7 @@ class Keyspace(KeyChanges):
     def begin_script(self, keys: list[bytes], prefix: bytes) -> set[bytes]:
         """Let the current command run a script on these keys. Returns `usable`, to which the script adds further keys.
 
-        `keys` is `asked`, or the first declared key if no replica had to be asked. `prefix` is for a script without any.
+        `keys` is `asked`, or the first declared key if no replica had to be asked. `prefix` counts if there is none.
         """
         self.prefix = prefix_of(keys[0]) if keys else prefix
         if self.usable is None:
