@@ -103,7 +103,10 @@ def _check_shards(ring: Ring, db0_shards: int, *, is_switched: bool) -> None:
     if db0_shards > ring.size:
         raise _unchanged(f"db0-shards cannot be above ring-size, which is {ring.size}")
     if ring.is_spread and (is_switched or (is_other_count and ring.shards)) and (ring.stage or ring.is_due):
-        raise _unchanged("partitions move or are about to, so try again when `respkv status` shows no change")
+        raise _unchanged(
+            "the shards cannot change while data moves or is about to, so try again later. If this lasts, "
+            "`respkv status` says what the move waits for, and `respkv cancel` ends it"
+        )
 
 
 class Change:

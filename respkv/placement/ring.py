@@ -124,6 +124,8 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     """The databases whose writes are decided by a majority, in order."""
     db0_shards: int = SHARDS_DEFAULT
     """Into how many shards the spread database is divided whenever it is linearizable."""
+    used_in: str = ""
+    """The region of a ring that `regional` has returned. Such a ring is never sent or stored."""
 
     @property
     def size(self) -> int:
@@ -215,9 +217,16 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def replica_count(self) -> int:
         """How many replicas a partition has. After a recovery, some have fewer for a while."""
-        if self.has_regions and self.linearizable:
-            return max(map(len, self.sets[: self.size]))
-        return max(map(len, self.different_sets))
+        return max(map(len, self.spread_sets if self.has_regions and self.linearizable else self.different_sets))
+
+    @cached_property
+    def spread_sets(self) -> tuple[ReplicaSet, ...]:
+        """The replica sets of the spread partitions. Unlike `sets`, those of a regional ring never leave its region."""
+        if not (self.used_in and self.shards):
+            return self.sets[: self.size]
+        return self.for_each_partition(
+            [self.within(self.used_in, each) for each in self.sets[: self.size : self.shard_width]]
+        )
 
     @cached_property
     def different_sets(self) -> frozenset[ReplicaSet]:
@@ -270,6 +279,21 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         return self.holders.union(member.node for member in self.members if member.weight)
 
     @cached_property
+    def settled(self) -> frozenset[NodeId]:
+        """The members that are not joining: they hold partitions, or a plan had none for them.
+
+        A large cluster can have more members than its shards and databases have replicas. A plan has considered a
+        member if no other plan is due, or if a member that joined no earlier holds partitions.
+        """
+        present = self.nodes(set().union(*self.different_sets))
+        if not self.shards:
+            return present
+        is_changing = self.stage or self.is_due
+        latest = max(member.since for member in self.members if member.node in present or not is_changing)
+        idle = {member.node for member in self.members if member.weight and member.since <= latest}
+        return present | (idle - self.newcomers)
+
+    @cached_property
     def regions(self) -> tuple[str, ...]:
         """The regions of all members, the oldest first."""
         return tuple(dict.fromkeys(member.region for member in self.members))
@@ -305,12 +329,10 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
             sets = tuple(each if number in whole else inside(each) for number, each in enumerate(self.sets))
             planned = [(number, each if number in whole else inside(each)) for number, each in self.moves]
             moves = tuple((number, each) for number, each in planned if each and set(each) != set(sets[number]))
+            members, stage = self.members_for(region), self.stage if moves else 0
             known = self._regionals[region] = msgspec.structs.replace(
-                self, members=self.members_for(region), sets=sets, moves=moves, stage=self.stage if moves else 0
+                self, members=members, sets=sets, moves=moves, stage=stage, used_in=region
             )
-            if self.shards:
-                # This is the value of the cached property. The sets of shards have the replicas of all regions.
-                known.__dict__["replica_count"] = max(len(inside(each)) for each in set(self.sets[: self.size]))
         return known
 
     @cached_property
@@ -419,9 +441,9 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         """The owner of each partition. NOBODY: it is to leave."""
         owners = {
             replicas: replicas[0] if replicas and self.members[replicas[0]].weight else NOBODY
-            for replicas in self.different_sets
+            for replicas in set(self.spread_sets)
         }
-        return [owners[replicas] for replicas in self.sets[: self.size]]
+        return [owners[replicas] for replicas in self.spread_sets]
 
     @cached_property
     def _staying(self) -> list[int]:
@@ -442,13 +464,13 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def owned_counts(self) -> Mapping[NodeId, int]:
         """The number of spread partitions that each member owns."""
-        counts = Counter(replicas[0] for replicas in self.sets[: self.size] if replicas)
+        counts = Counter(replicas[0] for replicas in self.spread_sets if replicas)
         return {member.node: counts[place] for place, member in enumerate(self.members)}
 
     @cached_property
     def sets_of_shares(self) -> tuple[ReplicaSet, ...]:
         """The replica sets by which reports measure shares of the ring: the spread ones, unless they are unused."""
-        return self.sets[: self.size] if self.is_spread else self.sets[self.size :]
+        return self.spread_sets if self.is_spread else self.sets[self.size :]
 
     @cached_property
     def encoded(self) -> bytes:
@@ -649,11 +671,10 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     def unmoved(self) -> Ring:
         """Return the next ring, without the present change.
 
-        Members that hold nothing leave, and those that were to leave stay.
+        Members that were joining leave, and those that were to leave stay.
         """
-        return self._next(
-            members=self._members_keeping(set().union(*self.different_sets)), stage=0, moves=(), is_due=False
-        )
+        members = self._members_keeping({self.places[node] for node in self.settled})
+        return self._next(members=members, stage=0, moves=(), is_due=False)
 
 
 def candidates(members: Sequence[Member], machines: Machines) -> list[Candidate]:

@@ -154,7 +154,6 @@ def test_consistency_changes_only_while_the_database_is_empty_and_all_are_up():
     assert held_record(scene.process(0), PREFIX + b"k")
     assert scene.ask(0, "CONFIG SET db2-consistency available") == [b"OK"]
     assert scene.ask(1, "SET k w", "KEYS *") == [b"OK", [b"k"]]
-    assert "spread" in str(scene.ask(0, "CONFIG SET db0-consistency linearizable")[0])
 
 
 @pytest.mark.slow

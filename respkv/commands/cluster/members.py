@@ -150,7 +150,7 @@ def change_progress(context: Context) -> Change | None:
 def standings(context: Context) -> dict[NodeId, str]:
     """Return for each member whether it is a `member` with data, is `joining` or `leaving`, or has `left`."""
     ring = context.cluster.ring
-    holders = ring.nodes(set().union(*ring.different_sets))
+    holders = ring.settled
     found = {}
     for member in ring.members:
         if member.weight:

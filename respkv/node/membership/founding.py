@@ -135,7 +135,7 @@ class Founding:
             if answer.founders != digest:
                 raise NotYetError(
                     f"{host_and_port(address.host, address.port)} has other addresses in cluster-nodes, "
-                    "differs in cluster-enabled or dbN-consistency, or was told to wait"
+                    "differs in cluster-enabled, dbN-consistency or db0-shards, or was told to wait"
                 )
             members.append(Member(node, answer.zone, region=answer.region or DEFAULT_REGION))
         other_formats = [found[address.place][1].newest_format for address in others]

@@ -224,7 +224,7 @@ class Topology:
         self.recompute()
         now, routes = self._turn.now, self._coordinator.table.placed_routes
         if self._live.shares_databases():
-            routes = [route for route in routes if not route.is_linearizable]
+            routes = [route for route in routes if not route.is_linearizable] or routes
         if not any(route.has_quorum() for route in routes):
             self._serves_since = math.inf
             return False
