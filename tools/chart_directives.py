@@ -74,6 +74,7 @@ _BY_NAME: Final = {
     "region": Form(f"([a-z]{_NAME}{{0,23}})?", "a letter, and up to 23 letters, digits and -_."),
     "rename-command": Form(f"({_COMMAND}) [^ ]*", "a command, and its new name or two quotes"),
     "ring-size": Form("|".join(str(1 << bits) for bits in range(15)), "a power of two"),
+    "db0-shards": Form("|".join(str(1 << bits) for bits in range(7)), "a power of two"),
     "save": Form(_several("[1-9][0-9]* [0-9]+"), "pairs of seconds and changes"),
     "sentinel-names": Form(_several("[!-~]{1,128}"), "names of ASCII characters"),
     "shutdown-on-sigint": _SHUTDOWN_FLAGS,

@@ -331,7 +331,8 @@ def test_pods_are_replaced_only_if_their_files_change(change, replaced):
         ({"config": {"w": 3, "replication-factor": 2}}, "write-quorum cannot be more than 2"),
         ({"config": {"primary-read-quorum": "all"}}, "cannot be more than read-quorum"),
         ({"config": {"min-replicas-to-write": 2}}, "must be less than write-quorum"),
-        ({"config": {"db0-consistency": "linearizable"}}, "cluster-enabled: false"),
+        ({"config": {"db0-consistency": "linearizable", "db0-shards": 32, "ring-size": 16}}, "more than ring-size"),
+        ({"config": {"db0-shards": 12}}, "a power of two"),
         ({"config": {"peer-queue-limit": "2mb"}}, "proto-max-bulk-len .* cannot be more than peer-queue-limit"),
     ],
 )

@@ -148,8 +148,8 @@
 {{- end }}
 
 {{- define "respkv.checkCombinations" -}}
-{{- if and (eq (get . "db0-consistency") "linearizable") (ne (get . "cluster-enabled") "no") }}
-{{- fail "config.db0-consistency can only be linearizable with cluster-enabled: false. Use another database" }}
+{{- if and (hasKey . "ring-size") (gt (get . "db0-shards" | default 0 | int64) (get . "ring-size" | int64)) }}
+{{- fail "config.db0-shards cannot be more than ring-size" }}
 {{- else if and (get . "aclfile") (get . "user") }}
 {{- fail "give either config.aclfile or config.user" }}
 {{- else if ne (empty (get . "tls-client-cert-file")) (empty (get . "tls-client-key-file")) }}
