@@ -6,6 +6,7 @@
 `server_options`    has the options of redis-server that start no node
 `status`            shows the state of the cluster
 `status_summary`    has its lines about the margin, memory, indexes and the archive
+`status_shards`     has its table and warnings about the shards of database 0
 `status_warnings`   has its warnings and notes
 `link_warnings`     has those about an unfinished change of the secret, of TLS or of certificates
 `machine_warnings`  has those about copies that share a machine

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
+from typing import Annotated
 
+import typer
 from rich.console import RenderableType
 from rich.table import Table
 from rich.text import Text
@@ -17,6 +19,7 @@ from respkv.cli.output import (
     print_json,
     print_parts,
 )
+from respkv.cli.status_shards import shard_table, show_shards
 from respkv.cli.status_summary import summary
 from respkv.cli.status_warnings import release_notes, warnings
 from respkv.client.connection import Address, connect, explained, report_of
@@ -28,7 +31,14 @@ STYLES = {"up": "green", "suspect": "yellow", "down": "bold red"}
 LAG_MS_SHOWN_MAX = 10_000
 
 
-def show_status(address: Address, *, as_json: JsonOption = False) -> int:
+def show_status(
+    address: Address,
+    *,
+    with_shards: Annotated[
+        bool, typer.Option("--shards", help="Also list the shards of database 0, with slots, leader and replicas.")
+    ] = False,
+    as_json: JsonOption = False,
+) -> int:
     """Show each node: state, share of the ring, keys, bytes, hints stored for it, phi, uptime, release and archive.
 
     A second table has the databases in use: consistency, leader, replicas, quorums, keys, and the size of one copy.
@@ -42,7 +52,8 @@ def show_status(address: Address, *, as_json: JsonOption = False) -> int:
     if as_json:
         print_json(status)
     else:
-        tables = table(status), *regions(status), *databases(status), *summary_lines(status)
+        listed = shard_table(status) if with_shards else []
+        tables = table(status), *regions(status), *databases(status), *listed, *summary_lines(status)
         print_parts(headline(status), *tables, *addressed_parts(warnings(status), address), *release_notes(status))
     return exit_code(status)
 
@@ -125,7 +136,7 @@ def show_lag(lag_ms: int | None) -> str:
 
 def databases(status: Status) -> list[RenderableType]:
     """Return a table of the databases, unless only a spread one without settings is in use."""
-    if not any(database.leader or database.settings for database in status.databases):
+    if not any(database.leader or database.settings or database.shards for database in status.databases):
         return []
     grid = new_table(("Database", "Consistency", "Leader", "Replicas"), ("R", "W", "Keys", "Size"))
     grid.add_column("Settings")
@@ -134,7 +145,7 @@ def databases(status: Status) -> list[RenderableType]:
         grid.add_row(
             str(database.number),
             database.consistency,
-            "none" if database.is_leaderless else leaders,
+            show_shards(len(database.shards)) if database.shards else "none" if database.is_leaderless else leaders,
             " ".join(node[:8] for node in database.replicas) or "spread",
             *("majority" if database.is_linearizable else str(count) for count in (database.r, database.w)),
             show_count(database.keys),

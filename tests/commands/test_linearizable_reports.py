@@ -57,6 +57,17 @@ def test_status_and_metrics_show_kind_and_leader_until_the_majority_is_lost(caps
     assert str(scene.ask(second, NAMING)[0]).startswith("IDONTKNOW")
 
 
+def test_metrics_show_the_leader_of_each_shard_that_has_a_majority():
+    scene = Scene(directives={"db0-consistency": "linearizable", "db0-shards": "2"})
+    metrics = metrics_of(status_of(scene, 0))
+    assert 'respkv_shard_has_quorum{shard="1"} 1.0' in metrics
+    assert sum(line.startswith("respkv_shard_leader") for line in metrics) == 2
+    scene.cut(*both_ways(0, 1, 2))
+    scene.run(10.0)
+    of_shards = [line for line in metrics_of(status_of(scene, 0)) if line.startswith("respkv_shard_")]
+    assert of_shards == [f'respkv_shard_has_quorum{{shard="{number}"}} 0.0' for number in (0, 1)]
+
+
 def test_status_warns_of_a_single_copy():
     scene, _ = scene_of(1)
     scene.ask(0, "SELECT 1", "SET a 1")

@@ -293,6 +293,20 @@ class _Readings(Collector):
                 if node in names and not database.is_leaderless:
                     leader.add_metric([number, names[node]], 1)
         yield from (keys, size, quorum, leader, linearizable)
+        yield from self._of_shards(names)
+
+    def _of_shards(self, names: Mapping[str, str]) -> Iterator[Metric]:
+        quorum = GaugeMetricFamily(
+            "respkv_shard_has_quorum", "Whether a shard of database 0 has a leader with a majority.", labels=["shard"]
+        )
+        leader = GaugeMetricFamily(
+            "respkv_shard_leader", "1, with the leader of a shard as a label.", labels=["shard", "node"]
+        )
+        for shard in (each for database in self._databases for each in database.shards):
+            quorum.add_metric([str(shard.number)], shard.leader is not None)
+            if shard.leader in names:
+                leader.add_metric([str(shard.number), names[shard.leader]], 1)
+        yield from (quorum, leader)
 
 
 def _cumulative(pairs: Iterable[tuple[int, int]]) -> list[tuple[str, float]]:

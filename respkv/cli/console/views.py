@@ -56,7 +56,10 @@ def unanswered(status: Status) -> Picture:
     nodes = [
         replace(node, state="down", hints_held_for=None, uptime_s=None, memory=None, **unknown) for node in status.nodes
     ]
-    databases = [replace(each, has_quorum=False, **unknown) for each in status.databases]
+    databases = [
+        replace(each, has_quorum=False, shards=[replace(shard, leader=None) for shard in each.shards], **unknown)
+        for each in status.databases
+    ]
     regions = [replace(each, up=0, lags_ms={}, **unknown) for each in status.regions]
     refusals = dict.fromkeys((each.number for each in databases), "")
     return Picture(replace(status, nodes=nodes, databases=databases, regions=regions, margins=[], indexes=[]), refusals)
@@ -93,7 +96,12 @@ def _with_view(status: Status, view: Status) -> Status:
         return replace(other if node.id in side else node, hints_held_for=hints)
 
     def database_of(database: Database) -> Database:
-        return database if database.has_quorum else serving.get(database.number, database)
+        if database.has_quorum:
+            return database
+        # Each side of a cut may have the majority of other shards.
+        led = {(shard.first_slot, shard.last_slot): shard for each in view.databases for shard in each.shards}
+        shards = [each if each.leader else led.get((each.first_slot, each.last_slot), each) for each in database.shards]
+        return serving.get(database.number, replace(database, shards=shards))
 
     nodes = [node_of(node) for node in status.nodes]
     regions = [

@@ -110,6 +110,7 @@ def respkv_key(request: Request) -> Steps:
         replicas=replicas,
         database=database_of(key),
         is_spread=not is_together(key),
+        shard=partition // table.ring.shard_width if table.ring.shards and not is_together(key) else None,
     )
     return bulk(msgspec.json.encode(report))
 
@@ -397,8 +398,10 @@ def _parse_repair(context: Context, words: list[bytes]) -> RepairRequest:
             wanted.node = find_node(context, word)
         else:
             wanted.partition = parse_integer(word)
-            if wanted.partition not in context.cluster.ring.partitions:
-                raise ClientError(f"PARTITION must be between 0 and {context.cluster.ring.partitions[-1]}")
+            ring = context.cluster.ring
+            if wanted.partition not in ring.partitions:
+                # The hidden partitions of shards follow after a gap.
+                raise ClientError(f"PARTITION must be between 0 and {ring.partitions[-1 - ring.shards]}")
     return wanted
 
 

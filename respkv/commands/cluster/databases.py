@@ -9,13 +9,14 @@ from collections import Counter
 from collections.abc import Sequence
 
 from respkv.cluster import published
-from respkv.commands.cluster.reports import Database
+from respkv.commands.cluster.reports import Database, Shard
 from respkv.config.database_directives import AVAILABLE, LINEARIZABLE, PER_DATABASE, Databases
 from respkv.consensus.leaders import leader_with_majority
 from respkv.databases import DATABASES, is_together
 from respkv.engine.context import Context
 from respkv.ids import NodeId
 from respkv.placement.ring import ReplicaSet, Ring
+from respkv.placement.slots import SLOT_COUNT
 
 
 def _size_on(context: Context, node: NodeId, database: int) -> tuple[int, int]:
@@ -38,7 +39,13 @@ def _holders_in(context: Context, region: str, number: int) -> list[NodeId]:
     """Return the nodes of a region that hold a database, or parts of it."""
     ring, prefix = context.cluster.ring, context.prefix_for(number)
     first = ring.layout.partitions_behind(prefix).start
-    holders = ring.regional(region).placements[first].present if is_together(prefix) else sorted(ring.holders)
+    holders: Sequence[NodeId]
+    if is_together(prefix):
+        holders = ring.regional(region).placements[first].present
+    elif ring.shards:
+        holders = sorted({node for each in ring.placements[: ring.size : ring.shard_width] for node in each.stored})
+    else:
+        holders = sorted(ring.holders)
     return [node for node in holders if ring.region_of(node) == region]
 
 
@@ -100,6 +107,7 @@ def _describe(context: Context, number: int) -> Database | None:
     if is_linearizable and is_together(prefix):
         serving = leader_with_majority(number, table, context.membership, me=context.me)
         leader, has_quorum = serving or leader, serving is not None
+    shards = [] if number else _describe_shards(context)
     return Database(
         number=number,
         consistency=LINEARIZABLE if is_linearizable else AVAILABLE,
@@ -109,10 +117,26 @@ def _describe(context: Context, number: int) -> Database | None:
         bytes=size,
         r=quorums.r,
         w=quorums.w,
-        has_quorum=has_quorum,
+        has_quorum=has_quorum and all(each.leader for each in shards),
         settings=settings,
         far_leaders=[node for node in table.far_leaders[first] if is_together(prefix) and node in table.usable],
+        shards=shards,
     )
+
+
+def _describe_shards(context: Context) -> list[Shard]:
+    table = context.coordinator.table
+    count = table.ring.shards
+    return [
+        Shard(
+            number=number,
+            first_slot=number * SLOT_COUNT // count,
+            last_slot=(number + 1) * SLOT_COUNT // count - 1,
+            leader=leader_with_majority(DATABASES + number, table, context.membership, me=context.me),
+            replicas=list(table.primaries(number * table.ring.shard_width)),
+        )
+        for number in range(count)
+    ]
 
 
 def count_with_quorum(context: Context) -> int:

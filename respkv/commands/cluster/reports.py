@@ -197,6 +197,18 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
         return self.standing == "left"
 
 
+class Shard(msgspec.Struct, frozen=True, kw_only=True):
+    """A run of slots of a linearizable database 0."""
+
+    number: int
+    first_slot: int
+    last_slot: int
+    leader: str | None
+    """The id of a node. None if no replica reaches a majority."""
+    replicas: list[str]
+    """Those of all regions."""
+
+
 class Database(msgspec.Struct, frozen=True, kw_only=True):
     """A database that has keys or settings, or is linearizable."""
 
@@ -215,6 +227,8 @@ class Database(msgspec.Struct, frozen=True, kw_only=True):
     """Its directives that are set, without `dbN-` and apart from `consistency`."""
     far_leaders: list[str] = []
     """The leaders in other regions. `replicas` are those of all regions; all else is about the own one."""
+    shards: list[Shard] = []
+    """Empty unless the database is spread and linearizable. Then `has_quorum` means that each shard has a leader."""
 
     @property
     def is_linearizable(self) -> bool:
@@ -222,7 +236,7 @@ class Database(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_leaderless(self) -> bool:
-        """Whether `leader` cannot decide any command, because it lacks a majority."""
+        """Whether the database, or one of its shards, decides no command because it lacks a majority."""
         return self.is_linearizable and not self.has_quorum
 
 
@@ -301,6 +315,8 @@ class Whereabouts(msgspec.Struct, frozen=True):
     database: int = 0
     is_spread: bool = True
     """Whether the slot decides where the key is. Otherwise the database does."""
+    shard: int | None = None
+    """None unless the database has shards."""
 
 
 # --- commands with PLAN
@@ -346,3 +362,5 @@ class Plan(msgspec.Struct, frozen=True):
     databases_crowded: list[int] = []
     sharing: Sharing | None = None
     """What depends on a single machine afterwards."""
+    shards: int = 0
+    """Into how many shards the partitions are divided. 0 unless database 0 has shards."""

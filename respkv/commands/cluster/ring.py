@@ -257,6 +257,7 @@ def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = froz
         databases_lost=sorted(compress(numbers, are_lost[size:])),
         databases_crowded=sorted(compress(numbers, are_crowded[size:])),
         sharing=describe_sharing(planned, machines),
+        shards=wanted.shards,
         nodes=[
             Share(
                 id=member.node,

@@ -62,13 +62,17 @@ function showDatabases() {
   const { databases } = data.status, names = (ids) => ids.map((id) => nameOf(nodeOf(id))).join("  ");
   const isLinearizable = (each) => each.consistency === "linearizable";
   const leaderOf = (each) => data.problem || (isLinearizable(each) && !each.has_quorum) ? "none" : names([each.leader, ...each.far_leaders]);
+  const shardsOf = ({ shards }) => {
+    const lacking = shards.filter((shard) => !shard.leader).length;
+    return `${shards.length}\u00a0shard${shards.length === 1 ? "" : "s"}${lacking ? `, ${lacking} without a leader` : ""}`;
+  };
   const quorumsOf = (each) => isLinearizable(each) ? "majority" : `R=${each.r}\u00a0W=${each.w}`;
   find("databases-card").hidden = !databases.length;
   find("databases").tBodies[0].replaceChildren(...databases.map((each) => make("tr", { class: each.number in data.refusals ? "down" : "up" },
     make("td", {}, String(each.number)),
     make("td", { class: "state" }, each.number in data.refusals ? `no\u00a0quorum ${data.refusals[each.number]}` : "serving"),
     make("td", {}, each.consistency),
-    make("td", { class: "extra" }, each.leader ? leaderOf(each) : "spread"),
+    make("td", { class: "extra" }, each.leader ? leaderOf(each) : each.shards.length ? shardsOf(each) : "spread"),
     make("td", { class: "extra" }, names(each.replicas) || "–"),
     make("td", { class: "extra" }, quorumsOf(each)),
     make("td", { class: "extra" }, Object.entries(each.settings).map((pair) => pair.join(" ")).join(", ") || "–"),
@@ -111,7 +115,8 @@ function showRing() {
   }
   const list = keyFound.preference_list.map((id) => nameOf(nodeOf(id))).join(", ");
   const place = keyFound.is_spread ? `Slot ${keyFound.slot}` : `Database ${keyFound.database}`;
-  setText(find("ring-note"), `${place}, partition ${keyFound.partition}. Preference list: ${list}`);
+  const shard = keyFound.shard === null ? "" : `, shard ${keyFound.shard}`;
+  setText(find("ring-note"), `${place}${shard}, partition ${keyFound.partition}. Preference list: ${list}`);
   table.tBodies[0].replaceChildren(...keyFound.replicas.map((replica) => make("tr", {},
     make("td", {}, `${data.status.regions.length ? `${replica.region} ` : ""}${rankOf(replica)}`),
     make("td", { class: "name" }, nameOf(nodeOf(replica.id))),
