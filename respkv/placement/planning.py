@@ -73,7 +73,9 @@ def _plan_region(
     for sets in filter(None, (present[: ring.size : ring.shard_width], present[ring.size :])):
         are_few = bool(found or ring.shards)
         in_runs = not are_few and keeps_runs(ring.size, ring.format)
-        plan = Plan(sets, members, replica_count=count, rng=random.Random(ring.epoch), mends=mends, in_runs=in_runs)
+        # A node has so few shards that the usual tolerance rounds its share up, and leaves none for a new node.
+        is_exact, rng = bool(ring.shards) and not found, random.Random(ring.epoch)
+        plan = Plan(sets, members, replica_count=count, rng=rng, mends=mends, in_runs=in_runs, is_exact=is_exact)
         yield
         yield from plan.steps()
         planned = with_even_owners(plan.result(), members) if are_few else plan.result()

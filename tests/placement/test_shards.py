@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import random
 from collections import Counter
+from math import ceil, floor
 
 import msgspec
 import pytest
 
 from respkv import formats
+from respkv.placement.claim import MOST
 from respkv.placement.decoding import decode_ring
 from respkv.placement.planning import has_wanted_counts, next_counts, plan_sets, wanted_counts
 from respkv.placement.ring import BOTH, Member, first_ring
@@ -63,8 +65,9 @@ def assert_even(ring, copies):
         held, led = Counter(place for each in sets for place in each), Counter(each[0] for each in sets)
         assert set(map(len, sets)) == {count}
         assert held.keys() <= set(staying)
-        assert max(held.values()) - min(held[place] for place in staying) <= 1
-        assert max(led.values()) <= -(-len(sets) // len(staying))
+        share = len(sets) * count / len(staying)
+        assert all(floor(share) <= held[place] <= max(ceil(share), round(MOST * share)) for place in staying)
+        assert max(led.values()) <= ceil(len(sets) / len(staying))
 
 
 def changed(ring, rng):
@@ -118,7 +121,7 @@ def test_the_replicas_of_a_shard_are_in_different_zones_and_on_different_machine
         assert all(len({machines[node] for node in ring.names(each)}) == 3 for each in shard_sets(ring))
 
 
-@pytest.mark.parametrize(("shards", "nodes"), [(4, 4), (8, 5), (16, 6), (64, 9)])
+@pytest.mark.parametrize(("shards", "nodes"), [(4, 4), (4, 6), (8, 5), (16, 6), (16, 16), (64, 9)])
 def test_a_join_or_a_leave_copies_at_most_one_shard_more_than_it_has_to(shards, nodes):
     def copied(before, after):
         return sum(len({*new} - {*old}) for old, new in zip(shard_sets(before), shard_sets(after), strict=True))
