@@ -37,6 +37,7 @@ class Linearizable:
     ) -> None:
         """See `Leaderships` for `pass_on`, `announce` and `detours`."""
         self._acceptor = local.acceptor
+        self.detours = detours
         self.leaderships = Leaderships(
             local,
             executor,

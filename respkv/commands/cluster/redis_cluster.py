@@ -160,9 +160,8 @@ def cluster_slots(request: Request) -> bytes:
     context, resp = request.context, request.resp
     members = near_members(context)
     places = [(node, _host(members[node]), port) for node, port in map_ports(request, members).items()]
-    reply: bytes = context.cached(
-        f"slots {resp} {request.mode.kind}", (context.coordinator.table, places), lambda: _encode_slots(request, places)
-    )
+    inputs = context.coordinator.table, places, slot_masters(context, request.mode)
+    reply: bytes = context.cached(f"slots {resp} {request.mode.kind}", inputs, lambda: _encode_slots(request, places))
     return reply
 
 

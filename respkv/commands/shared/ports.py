@@ -4,6 +4,7 @@ Rule 1: A client of such a port is redirected only to a port of the same kind, i
 of TLS as this node's port. A node of an earlier release has no such ports.
 Rule 2: Every node serves every key. So a node with the port can stand in for one without it, at the cost of a hop.
 Rule 3: Nodes that see the same members choose the same stand-in. So each partition has exactly one master.
+Rule 4: The master of a shard is its leader. If that is in another region, a node of this region stands in for it.
 """
 
 from __future__ import annotations
@@ -47,15 +48,29 @@ def slot_masters(context: Context, mode: PortMode) -> Sequence[NodeId]:
     """Return for each partition of the spread database the node that clients of a mode see as its master."""
     table = context.coordinator.table
     ports = offered_ports(context, SHARD) if mode.kind == SHARD else None
+    detours = context.linearizable.detours if table.ring.shards else {}
 
     def find() -> Sequence[NodeId]:
-        leaders = table.first_live[: table.ring.size]
+        leaders = _masters_of_shards(context) if table.ring.shards else table.first_live[: table.ring.size]
         if ports is None:
             return leaders
         return [stand_in(context, leader, partition=number, among=ports) for number, leader in enumerate(leaders)]
 
-    found: Sequence[NodeId] = context.cached(f"masters {mode.kind}", (table, ports), find)
+    found: Sequence[NodeId] = context.cached(f"masters {mode.kind}", (table, ports, detours.copy()), find)
     return found
+
+
+def _masters_of_shards(context: Context) -> list[NodeId]:
+    """Return for each partition the node to which this one forwards, or the stand-in of that node (rule 4)."""
+    table, far = context.coordinator.table, context.cluster.far_members
+    masters: list[NodeId] = []
+    for first in range(0, table.ring.size, table.ring.shard_width):
+        leader = context.linearizable.detours.get(table.ring.group_of(first), table.first_live[first])
+        if leader in far:
+            wanted = next((node for node in table.candidates(first) if node not in far), leader)
+            leader = stand_in(context, wanted, partition=first, among=table.near)
+        masters += [leader] * table.ring.shard_width
+    return masters
 
 
 def master_of_name(masters: Sequence[NodeId], name: bytes) -> NodeId:
