@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 
-from respkv.databases import is_linearizable, is_sharded
-from respkv.engine.context import Request
+from respkv.databases import database_of, is_linearizable, is_sharded, prefix_of
+from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
 from respkv.engine.monitor import show
 from respkv.engine.plans.cross_partition import exclusively, lead_or_raise
@@ -20,11 +21,11 @@ from respkv.engine.plans.transaction import (
     watched_in,
     with_stored_names,
 )
-from respkv.engine.spec import EITHER, Command, Queued
+from respkv.engine.spec import EITHER, Queued
 from respkv.errors import ClientError, TransactionAbortedError
 from respkv.leader.internal_names import APART, VERSIONS
 from respkv.resp.replies import blobs_in
-from respkv.resp.writer import EMPTY_ARRAY, OK
+from respkv.resp.writer import EMPTY_ARRAY, OK, null_array
 from respkv.transport.steps import Read, Steps
 
 _FLAGS = "noscript loading stale fast allow_busy"
@@ -75,7 +76,9 @@ def exec_(request: Request) -> bytes | Steps:
             tracking.follow(client, entry.keys.of(words), reads=entry.is_tracked, writes=entry.is_write)
         tracking.end_exception(client)
     keys = together(request.context, client.prefix, named, watched)
-    if not keys and is_sharded(client.prefix) and (watched or any(_may_use_keys(*line) for line in named)):
+    if not keys and any(prefix_of(key) != request.context.prefix_for(database_of(key)) for key in watched):
+        return null_array(request.resp)  # The consistency has changed since WATCH, and with it the key's stored name.
+    if not keys and (any(map(is_sharded, watched)) or _uses_shards(request.context, client.prefix, named)):
         raise TransactionAbortedError(_NOT_ONE_SLOT)
     if not keys and _has_linearizable_key(named, watched):
         raise TransactionAbortedError(_NOT_ONE_STEP)
@@ -89,9 +92,15 @@ def exec_(request: Request) -> bytes | Steps:
     return _apart(request, queued, watched) if queued or watched else EMPTY_ARRAY
 
 
-def _may_use_keys(command: Command, words: list[bytes]) -> bool:
-    is_script = command.group == "scripting" and command.run is not None
-    return is_script or (command.group != "pubsub" and bool(command.keys.of(words)))
+def _uses_shards(context: Context, prefix: bytes, queued: Queued) -> bool:
+    """Return whether a command names a key in shards, or is a script there. `prefix` holds until the first SELECT."""
+    for entry, words in queued if context.cluster.ring.shards else ():
+        if entry.selects:
+            with suppress(ClientError):
+                prefix = context.prefix_for(context.parse_database(words[1]))
+        elif is_sharded(prefix) and entry.keys and entry.group != "pubsub":
+            return True
+    return False
 
 
 def _has_linearizable_key(named: Queued, watched: Mapping[bytes, Watched]) -> bool:

@@ -39,6 +39,11 @@ def may_have_effect(error: bytes) -> bool:
     return error.startswith(b"-TIMEOUT") and not denies_effect(error)
 
 
+def promises_all_or_none(error: bytes) -> bool:
+    """Return whether an error says that a write takes effect as a whole, or not at all."""
+    return _ALL_OR_NONE in error
+
+
 def in_part(error: bytes) -> bytes:
     """Return the reply to a command that has failed after some of its steps may have taken effect."""
     reason = _WORDS.sub(b"", error[1:].removeprefix(b"TIMEOUT ")).replace(_ALL_OR_NONE, b"")

@@ -146,8 +146,8 @@ class Command:
     in_script: Run | None = None
     """What scripts call instead of `run`, for this command and its subcommands."""
     further_keys: Callable[[Keyspace, list[bytes]], list[bytes]] | None = None
-    """Finds the keys that it uses although its words do not name them. Only a database that is together has them all on
-    one leader."""
+    """Finds the keys that it uses although its words do not name them. In the available spread database they have
+    different leaders."""
     load_script: Callable[[Keyspace, list[bytes]], None] | None = None
     """Looks up the script that it names. Raises NotReadyError if this node has to ask others for the text."""
     secrets: Callable[[list[bytes]], slice] | None = None

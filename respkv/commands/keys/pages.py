@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from typing import Any, Final
 
 from respkv.commands.keys.listings import PIECE_ROWS_MAX, KeysAnswer
@@ -22,8 +22,19 @@ SCAN_BYTES_MAX: Final = 4 << 20
 class Page:
     """The names that were found so far, and the position behind them."""
 
-    def __init__(self, walk: Walk, partitions: Sequence[int], *, partition: int, first_hash: int) -> None:
+    def __init__(
+        self,
+        walk: Walk,
+        partitions: Sequence[int],
+        *,
+        partition: int,
+        first_hash: int,
+        pass_barrier: Callable[[Iterable[int]], Generator[Step, Any, None]],
+    ) -> None:
         """Begin at a position, or else at the next of the sorted `partitions`."""
+        self._pass_barrier = pass_barrier
+        self._passed: set[int] = set()
+        """The groups whose barrier this page has passed."""
         self._walk = walk
         self._partitions = partitions
         self._index = bisect_left(partitions, partition)
@@ -41,9 +52,27 @@ class Page:
         wanted, window_min = min(count, SCAN_KEYS_MAX), 1
         while self._index < len(self._partitions) and self._looked_at < wanted and self._found_bytes < SCAN_BYTES_MAX:
             rows = min(wanted - self._looked_at, PIECE_ROWS_MAX)
-            pieces = yield from self._walk.round(self._window(rows, window_min), limit=rows)
+            window = self._window(rows, window_min)
+            if self._walk.context.cluster.ring.linearizable:
+                window = yield from self._enter_groups(window)
+            pieces = yield from self._walk.round(window, limit=rows)
             self._take(pieces, wanted)
             window_min = max(2 * window_min, WINDOW_MIN) if window_min < WINDOW_MAX else WINDOW_MAX
+
+    def _enter_groups(self, window: dict[int, int]) -> Generator[Step, Any, dict[int, int]]:
+        """Pass the barriers of the first groups in a window, and return the positions in these groups.
+
+        A page should not depend on a shard that it does not reach. So a round reads one shard, or as many as the page
+        has finished, which keeps the rounds few in a database that is nearly empty.
+        """
+        group_of = self._walk.context.cluster.ring.group_of
+        groups = list(dict.fromkeys(map(group_of, window)))
+        finished_count = len([group for group in self._passed if group < groups[0]])
+        entered = groups[: max(finished_count, 1)]
+        window = {partition: first for partition, first in window.items() if group_of(partition) in entered}
+        yield from self._pass_barrier([partition for partition in window if group_of(partition) not in self._passed])
+        self._passed.update(entered)
+        return window
 
     def _window(self, rows: int, window_min: int) -> dict[int, int]:
         """Return the next positions that should have so many rows, judging by the partitions that this node holds."""

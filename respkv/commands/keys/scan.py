@@ -41,10 +41,9 @@ FLUSHED_PER_WRITE = 500
 )
 def keys(request: Request) -> Steps:
     """Returns all key names that match a pattern."""
-    context = request.context
-    yield from pass_barrier(request, partitions_in_scope(request))
+    context, pending = request.context, dict.fromkeys(partitions_in_scope(request), 0)
+    yield from pass_barrier(request, pending)
     walk = Walk(request, pattern=parse_pattern(request.words[1]))
-    pending = dict.fromkeys(partitions_in_scope(request), 0)
     size_max = context.settings.client_output_buffer_limit.normal.hard_bytes
     count = size = 0
     parts: list[bytes] = []
@@ -74,12 +73,17 @@ def scan(request: Request) -> Steps:
     context = request.context
     cursor = parse_cursor(request.words[1])
     pattern, wanted_count, kind = parse_scan(request.words[2:])
-    yield from pass_barrier(request, partitions_in_scope(request))
     hash_bits = CURSOR_BITS - (context.cluster.ring.size.bit_length() - 1)
     base = context.store.layout.partitions_behind(request.prefix).start
     first, prefix = base + (cursor >> hash_bits), cursor & (1 << hash_bits) - 1
     walk = Walk(request, pattern=pattern, kind=kind)
-    page = Page(walk, partitions_in_scope(request), partition=first, first_hash=prefix << 64 - hash_bits)
+    page = Page(
+        walk,
+        partitions_in_scope(request),
+        partition=first,
+        first_hash=prefix << 64 - hash_bits,
+        pass_barrier=partial(pass_barrier, request),
+    )
     yield from page.read(wanted_count)
     cursor = 0
     if position := page.position():
@@ -100,8 +104,9 @@ def scan(request: Request) -> Steps:
 )
 def dbsize(request: Request) -> Steps:
     """Returns the number of keys in the database."""
-    yield from pass_barrier(request, partitions_in_scope(request))
-    return integer((yield from count_keys(Walk(request), partitions_in_scope(request))))
+    partitions = partitions_in_scope(request)
+    yield from pass_barrier(request, partitions)
+    return integer((yield from count_keys(Walk(request), partitions)))
 
 
 @command(
@@ -114,9 +119,9 @@ def dbsize(request: Request) -> Steps:
 )
 def randomkey(request: Request) -> Steps:
     """Returns a random key name from the database."""
-    walk, rng = Walk(request), request.context.rng
-    yield from pass_barrier(request, partitions_in_scope(request))
-    counts = yield from ask_counts(walk, partitions_in_scope(request))
+    walk, rng, partitions = Walk(request), request.context.rng, partitions_in_scope(request)
+    yield from pass_barrier(request, partitions)
+    counts = yield from ask_counts(walk, partitions)
     weights = {
         number: max(counted.counts) / len(group)
         for group, counted in counts.items()

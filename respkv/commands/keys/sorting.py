@@ -13,7 +13,7 @@ from typing import Final
 from respkv.commands.shared.elements import elements_of
 from respkv.commands.shared.gathering import check_whole
 from respkv.commands.shared.options import options_in
-from respkv.databases import is_sharded, is_together, prefix_of, shown, stored
+from respkv.databases import is_sharded, prefix_of, shown, stored
 from respkv.datatypes.kinds.hashes import HASH_KIND
 from respkv.datatypes.kinds.lists import LIST_KIND
 from respkv.datatypes.kinds.sets import SET_KIND
@@ -21,7 +21,6 @@ from respkv.datatypes.kinds.sorted_sets import SORTED_SET_KIND
 from respkv.engine.context import Request
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.cross_partition import run_across
-from respkv.engine.plans.cross_slot import ONE_SLOT
 from respkv.engine.spec import READ, WRITE, Command, KeyPositions, Where
 from respkv.engine.uses import with_no_touch
 from respkv.errors import ClientError, CrossSlotError, NotReadyError, RefusalError
@@ -38,6 +37,10 @@ from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STRING
 _LIMIT = "[LIMIT (offset:integer count:integer)]"
 _SORT = f"key [BY pattern:pattern] {_LIMIT} [GET pattern:pattern ...] [ASC | DESC] [ALPHA]"
 _IN_PARTS: Final = "LRANGE, SSCAN or ZRANGE to read it in parts"
+_OTHER_SLOT: Final = (
+    "Keys in request don't hash to the same slot. Database 0 is linearizable, so the patterns of BY and GET need the "
+    "{hash tag} of the sorted key before their *, as in SORT {user1}:cart BY {user1}:price:*; nothing was done"
+)
 _OPTIONS: Final = {b"ASC": 0, b"DESC": 0, b"ALPHA": 0, b"LIMIT": 2, b"BY": 1, b"GET": 1}
 
 
@@ -92,19 +95,17 @@ def _where(words: list[bytes]) -> Where:
 
 
 def _check_slots(words: list[bytes]) -> None:
-    """Raise CrossSlotError unless all keys that the patterns can name are in the slot of the sorted key."""
+    """Refuse the command unless all keys that its patterns can name are in the slot of the sorted key."""
     options, slot = _Options(words[2:], can_store=True), key_slot(shown(words[1]))
     for pattern in (options.by or b"", *options.patterns):
         fixed, star, _ = pattern.partition(b"*")
         tag, end, _ = fixed.partition(b"{")[2].partition(b"}")
         if star and not (tag and end and key_slot(fixed) == slot):
-            raise CrossSlotError(ONE_SLOT)
+            raise RefusalError(_OTHER_SLOT, code=CrossSlotError.code)
 
 
 def _across(request: Request, command: Command) -> Steps:
-    if is_sharded(request.prefix):
-        _check_slots(request.words)
-    elif not request.prefix:
+    if not request.prefix:
         return (yield from run_across(request, command))
     (reply,) = yield Lead([with_no_touch(request.context, request.client, request.words)], request.resp)
     return bytes(reply)
@@ -123,7 +124,9 @@ def _further_keys(db: Keyspace, words: list[bytes]) -> list[bytes]:
 
 def _require_further_keys(db: Keyspace, words: list[bytes]) -> None:
     """Raise NotReadyError if the leader has to ask about keys that BY and GET read. A script has admitted them."""
-    if db.asked is None or not is_together(words[1]):
+    if is_sharded(words[1]):
+        _check_slots(words)
+    if db.asked is None or not prefix_of(words[1]):
         return
     further = db.use(_further_keys(db, words))
     if unchecked(db, further) and scripts_in(db).may_restart and not scripts_in(db).has_restarted:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Generator, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from respkv.coordinator.refusals import in_part, may_have_effect
+from respkv.coordinator.refusals import in_part, may_have_effect, promises_all_or_none
 from respkv.coordinator.rpc import TIMED_OUT
 from respkv.databases import prefix_of
 from respkv.engine.plans.scratch import Scratch, check_words
@@ -269,4 +269,4 @@ def joined(replies: list[bytes]) -> bytes:
         return refusals[0]
     if refusals:
         return in_part(refusals[0])
-    return failures[0]
+    return in_part(failures[0]) if len(replies) > 1 and promises_all_or_none(failures[0]) else failures[0]

@@ -30,7 +30,7 @@ from typing import Final, NoReturn
 
 from respkv import formats
 from respkv.config.command_names import is_known_command, why_left_out
-from respkv.databases import SHARDED, SPREAD, database_of, is_together, shown, stored
+from respkv.databases import SHARDED, SPREAD, database_of, is_sharded, is_together, shown, stored
 from respkv.engine.acl import check_in_script, is_allowed_in_script
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
@@ -78,6 +78,14 @@ COPIED_BYTES_MAX: Final = 256 << 20
 """The large collections of a script that takes long may have this length when they are packed."""
 _TOO_LONG: Final = f"it took longer than {FIXED_S_MAX * 1000:.0f} ms"
 _UNKNOWN: Final = "Unknown Redis command called from script"
+_ALL_SHARDS: Final = (
+    "is not allowed from script, because it needs all shards of database 0. Use SCAN first, and pass on the keys of "
+    "one {hash tag} at a time"
+)
+_OTHER_SLOT: Final = (
+    "Keys in request don't hash to the same slot. Database 0 is linearizable, so give all keys that a script uses the "
+    "same {hash tag}, such as {user1}:name and {user1}:cart"
+)
 _UNDOING: Final = (NO_MEMORY, b"-CROSSSLOT ")
 """Errors that undo a script only if it does not catch them. Redis has the second one only as a cluster."""
 SHOWN_BYTES_MAX: Final = 1 << 20
@@ -312,7 +320,7 @@ class ScriptRun(Caller):
             if not allowed.words_min <= len(words) <= allowed.words_max:
                 raise ClientError("Wrong number of args calling Redis command from script")
             if allowed.refusal and not is_together(self._prefix):
-                raise RefusalError(allowed.refusal)
+                self._check_in_spread(allowed)
             if self._scripts.caller:
                 self._scripts.node.check_caller(self._scripts.caller, allowed.command, words, database_of(self._prefix))
             return self._call(allowed, words, resp)
@@ -320,6 +328,13 @@ class ScriptRun(Caller):
             raise ScriptEndedError(str(error)) from None
         except RefusalError as refusal:
             self.refuse(refusal)
+
+    def _check_in_spread(self, allowed: _Allowed) -> None:
+        """Refuse a command that needs keys of other leaders. In shards, SORT checks the slots of its patterns."""
+        if not is_sharded(self._prefix):
+            raise RefusalError(allowed.refusal)
+        if allowed.command.lists_keys:
+            raise RefusalError(f"{allowed.command.name} {_ALL_SHARDS}")
 
     def refuse(self, refusal: RefusalError) -> NoReturn:
         """Raise a refusal, which the script can catch only before it has written (rule 6)."""
@@ -421,7 +436,7 @@ class ScriptRun(Caller):
         if self._home < 0:
             self._home = home_of(ready[0])
         if home_of(key) != self._home:
-            raise CrossSlotError
+            raise CrossSlotError(_OTHER_SLOT) if is_sharded(key) else CrossSlotError()
         self._admitted_bytes += len(key) + PART_BYTES
         if self._admitted_bytes > WRITTEN_BYTES_MAX:
             raise ScriptEndedError(f"the names of its keys take more than {WRITTEN_BYTES_MAX >> 20} MiB")

@@ -81,7 +81,7 @@ def together(context: Context, prefix: bytes, queued: Queued, watched: Mapping[b
             found = [prefix]
         if entry.run is None or (not found and (entry.keys or entry.lists_keys)):
             return []
-        if entry.where_of(words) is Where.COPIES and not (is_together(prefix) and entry.further_keys):
+        if entry.where_of(words) is Where.COPIES and not (prefix and entry.further_keys):
             return []
         if entry.selects and words[1] != b"%d" % database_of(prefix):
             return []

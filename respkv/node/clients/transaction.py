@@ -60,7 +60,10 @@ class Transaction(Session):
         """Begin commands until one has to wait, and return how many have begun."""
         begun = 0
         for words in commands:
-            self.prefix = self.subject.prefix  # A SELECT may have ended since.
+            if self.prefix != self.subject.prefix:
+                # A SELECT may have ended since, or the consistency of the database has changed.
+                self.prefix = self.subject.prefix
+                self.update_fast_path()
             is_skipped = (
                 self._left_bytes < 0
                 and (command := find_with_subcommand(words)) is not None
