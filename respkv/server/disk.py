@@ -14,6 +14,7 @@ drop the records from memory, and an older read may not have seen them in the ta
 Rule 4: Errors are not handled: they end the process.
 Rule 5: The log is synced before RocksDB makes rows of a freeze durable, because they may have changed since the freeze
 began. Otherwise a power cut could keep a part of a command on several keys, and lose the log record with the rest.
+Moves and purges share RocksDB's write buffer with the freeze, so they do not end that buffer before the sync either.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ from respkv.node.turns import (
 )
 from respkv.storage.directory import pack_watermark, state_path
 from respkv.storage.files import free_disk_bytes, write_atomic
-from respkv.storage.freeze import BATCH_ROWS, Freeze, Row
+from respkv.storage.freeze import BATCH_BYTES, BATCH_ROWS, Freeze, Row
 from respkv.storage.log import CommitLog
 from respkv.storage.small_files import TABLES_DAMAGED_NAME
 from respkv.storage.tables import Tables
@@ -119,6 +120,10 @@ def _no_crash(_point: str) -> None:
     """Do nothing, in production."""
 
 
+def _size_of(batch: Sequence[Row]) -> int:
+    return sum([len(key) + len(record or b"") for _, key, record in batch])
+
+
 class Disk:
     """The log, the tables and the small files of a node."""
 
@@ -150,6 +155,10 @@ class Disk:
         self._drops_below = 0
         self._freezes: _Queue[tuple[Freeze, int]] = _Queue()
         """(freeze, the first segment of the log that it does not cover)."""
+        self._frozen_position = 0
+        """The position of the log when the latest batch of a freeze was made."""
+        self._is_purge_ending = False
+        """While a purge writes the tables out, each batch of a freeze may become durable at once."""
         self._purges: _Queue[dict[range, bytes]] = _Queue()
         self._flush_stamps: dict[range, bytes] = {}
         """The latest stamp below which some partitions are to be purged."""
@@ -195,6 +204,15 @@ class Disk:
             self._purges.jobs.clear()
             self._flush_stamps |= departures.purge_below
             self._begin(self._purges, waiting | departures.purge_below)
+
+    def write_rows(self, batch: Sequence[Row]) -> bool:
+        """Write rows within a turn, and keep rule 5. Returns False if nothing was written."""
+        return not self._needs_sync(_size_of(batch), rows_count=len(batch)) and self._tables.write(batch)
+
+    def _needs_sync(self, size: int, *, rows_count: int) -> bool:
+        """Return whether some more rows could make those of a freeze durable before their log records."""
+        is_log_behind = self._log.synced_position < self._frozen_position
+        return is_log_behind and self._tables.may_fill_buffer(size, rows_count=rows_count)
 
     def _begin(self, queue: _Queue[T], job: T) -> None:
         self._is_quiet = False
@@ -297,7 +315,7 @@ class Disk:
         began = resumed = time.thread_time()
         for batch in freeze.batches():
             took_s = time.thread_time() - resumed
-            batch_bytes = sum([len(key) + len(record or b"") for _, key, record in batch])
+            batch_bytes = _size_of(batch)
             took_s += await self._write_batch(batch, batch_bytes)
             resumed = time.thread_time()
             self._rows_written_total += len(batch)
@@ -324,8 +342,9 @@ class Disk:
 
     async def _write_batch(self, batch: Sequence[Row], size: int) -> float:
         """Write rows of a freeze, and keep rule 5. Returns how much processor time writing took."""
+        self._frozen_position = self._log.position
         is_last = self._tables.may_fill_buffer(size, rows_count=len(batch))
-        if is_last:
+        if is_last or self._is_purge_ending:
             await trio.to_thread.run_sync(self._log.sync, limiter=self._threads)
         took_s = await self._write(functools.partial(self._tables.write, batch))
         if is_last:
@@ -354,6 +373,9 @@ class Disk:
         for partitions, stamp in flush_stamps.items():
             first: bytes | None = b""
             while first is not None and self._flush_stamps[partitions] == stamp:
+                if self._needs_sync(BATCH_BYTES, rows_count=BATCH_ROWS):
+                    await trio.to_thread.run_sync(self._log.sync, limiter=self._threads)
+                    continue
                 roots: list[tuple[int, bytes]] = []
                 following = self._tables.purge_below(stamp, partitions, first=first, rows_max=BATCH_ROWS, roots=roots)
                 if roots:
@@ -364,7 +386,10 @@ class Disk:
                 await trio.lowlevel.checkpoint()
         # Deletions free no space before they are written out, and while the disk is full no writes arrive that
         # would cause that.
+        self._is_purge_ending = True
+        await trio.to_thread.run_sync(self._log.sync, limiter=self._threads)  # Rule 5.
         await trio.to_thread.run_sync(self._tables.write_out, limiter=self._threads)
+        self._is_purge_ending = False
 
     # --- from the tables
 

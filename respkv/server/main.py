@@ -204,7 +204,7 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
         peers = Peers(sockets, certificates=certificates)
         facts["link_guard"] = LinkGuard(peers)
         reactor = Reactor(sockets, Clients(sockets), peers, disk, on_stopping=supervision.report_stopping)
-        _connect(reactor, tables, on_failure=partial(_end_after_failed_read, directory, supervision))
+        _connect(reactor, tables, disk, on_failure=partial(_end_after_failed_read, directory, supervision))
         _open_ports(reactor, certificates, clients=client_listeners, tls_clients=tls_listeners, nodes=peer_listeners)
         take_over_collector()
         where = f"{_describe_ports(settings, port=port, cluster_port=me.cluster_port)}; data in {directory.path}"
@@ -219,7 +219,7 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
         return reactor.exit_code or EXIT_STOPPED
 
 
-def _connect(reactor: Reactor, tables: Tables, *, on_failure: Callable[[StorageError], None]) -> None:
+def _connect(reactor: Reactor, tables: Tables, disk: Disk, *, on_failure: Callable[[StorageError], None]) -> None:
     """Give a node the functions with which it uses the tables within a turn."""
 
     def read_row(partition: int, key: bytes) -> bytes | None:
@@ -231,7 +231,7 @@ def _connect(reactor: Reactor, tables: Tables, *, on_failure: Callable[[StorageE
     node.store.elements.cache.connect(read_row)
     node.store.cached_rows.connect(tables.get_cached)
     node.store.elements.cache.guard(clock=time.monotonic, on_failure=on_failure)
-    node.direct_rows.connect(read=tables.get_cached, write=tables.write)
+    node.direct_rows.connect(read=tables.get_cached, write=disk.write_rows)
 
 
 def _end_after_failed_read(directory: DataDirectory, supervision: Supervision, error: StorageError) -> None:

@@ -511,3 +511,57 @@ async def test_no_row_of_a_freeze_becomes_durable_before_its_log_record(tmp_path
         assert len(set(flushes)) > 3
         assert all(is_logged for _, is_logged in flushes)
         assert run.log.statistics()["syncs_total"] < 15
+
+
+def rows_that_wait_for_the_log(run: Running) -> Freeze:
+    """Return a freeze that goes on until the test ends. Its first row has changed since the last sync of the log."""
+
+    def batches() -> Iterator[Sequence[Row]]:
+        run.log.append_all([(1, b"RENAME old new")])
+        yield [(1, b"old", None)]
+        while True:
+            yield []
+
+    freeze = Freeze([])
+    freeze.batches = batches
+    return freeze
+
+
+def has_row_in_buffer(run: Running) -> bool:
+    return run.tables._number("num-deletes-active-mem-table") > 0
+
+
+async def test_rows_of_a_move_make_no_row_of_a_freeze_durable_before_its_log_record(tmp_path: Path) -> None:
+    """They share RocksDB's write buffer, which is written to a file as soon as it is full."""
+    async with running(tmp_path, options=TablesOptions(write_buffer_bytes=1 << 18)) as run:
+        run.obey(freeze=rows_that_wait_for_the_log(run))
+        with trio.fail_after(PATIENCE_S):
+            while not has_row_in_buffer(run):
+                await trio.lowlevel.checkpoint()
+        taken = [run.disk.write_rows([(2, b"%d" % number, bytes(10_000))]) for number in range(60)]
+        assert has_row_in_buffer(run)
+        assert taken[0]
+        run.log.sync()
+        assert run.disk.write_rows([(2, b"later", bytes(10_000))])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rows_count", [1, 5_000])
+async def test_a_purge_makes_no_row_of_a_freeze_durable_before_its_log_record(tmp_path: Path, rows_count: int) -> None:
+    """FLUSHDB of another database ends the write buffer when it is done, and earlier if its deletions fill that."""
+    async with running(tmp_path, options=TablesOptions(write_buffer_bytes=1 << 16)) as run:
+        assert run.tables.write([(2, b"%d" % number, bytes(8)) for number in range(rows_count)])
+        run.tables.write_out()
+        run.obey(freeze=rows_that_wait_for_the_log(run))
+        with trio.fail_after(PATIENCE_S):
+            while not has_row_in_buffer(run):
+                await trio.lowlevel.checkpoint()
+            run.obey(purge_below={range(2, 3): (1).to_bytes(8, "big")})
+            while any(run.tables.rows()):
+                purged_count = rows_count - len([*run.tables.rows()])
+                is_buffered = run.tables._number("num-deletes-active-mem-table") > purged_count
+                assert is_buffered or run.log.synced_position == run.log.position
+                await trio.lowlevel.checkpoint()
+            while has_row_in_buffer(run):
+                await trio.lowlevel.checkpoint()
+        assert run.log.synced_position == run.log.position
