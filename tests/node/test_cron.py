@@ -87,3 +87,21 @@ def test_reads_on_the_leader_are_counted_after_a_reset_of_the_statistics() -> No
     client("CONFIG", "RESETSTAT")
     client("HGET", "hash", "field")
     assert b"keyspace_hits:1\r\n" in client("INFO", "stats")
+
+
+@pytest.mark.slow
+def test_the_published_size_does_not_depend_on_which_keys_are_in_memory() -> None:
+    """It was the mean of the keys in memory times the number of all keys: 6.8 GiB for 200 MiB."""
+    world = World(1, maxmemory="200kb")
+    client = world.connect()
+    for number in range(1000):
+        client("SET", f"key:{number:03}", "x" * 993)
+        if number % 50 == 0:
+            world.run(0.1)
+    client("SET", "a-large", "x" * 49_993)
+    for _ in range(5):
+        client("STRLEN", "a-large")
+        world.run(1.0)
+    node = world.nodes[0]
+    assert not node.store.residency.resident
+    assert node.membership.application_value(node.me, "bytes") == 1_050_000

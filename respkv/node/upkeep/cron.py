@@ -23,22 +23,29 @@ from respkv.indexing.indexing import Indexing
 from respkv.leader.waking import Waking
 from respkv.metrics import NodeStatistics, SlowEvents
 from respkv.node.upkeep.table_survey import TableSurvey
+from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
 from respkv.storage.store import Store
-from respkv.versions.records import HEADER_BYTES, holds_value
+from respkv.versions.records import HEADER_BYTES
 
 INTERVAL_S = 1.0
 LATE_MS = 50
 """A node whose event loop is delayed by this much considers itself slow."""
 ROUND_TRIPS_PER_COMMAND = 3
 """To the leader of a key, from there to read the replicas, and to write them."""
-KEYS_PER_SAMPLE = 200
-SAMPLED_KEYS_MAX = 20_000
 
 
 def _keys_count(store: Store) -> int:
     """Return the number of keys. It is an estimate while some rows are unread."""
     unread_count = store.residency.unread_size(range(store.layout.count))[0]
     return max(store.keys_count() - sum(store.key_counts.overdue.counts), 0) + unread_count
+
+
+def _stored_bytes(store: Store) -> int:
+    """Return the size of the names and values of those keys, whether they are in memory or only in the tables."""
+    partitions, overdue = range(store.layout.count), store.key_counts.overdue
+    size = store.live_bytes(partitions) + store.residency.unread_size(partitions)[1]
+    size -= overdue.memory_bytes + overdue.dropped_bytes
+    return max(size - _keys_count(store) * (ENTRY_OVERHEAD_BYTES + HEADER_BYTES), 0)
 
 
 class Cron:
@@ -76,7 +83,6 @@ class Cron:
         self._survey = survey
         self._announce = announce
         self._coordinator = coordinator
-        self._size = SizeEstimate(coordinator.store)
         self._warned_timeout_ms = 0
         """The `request-timeout` that the log has called too short."""
         self.due = coordinator.turn.now
@@ -103,7 +109,7 @@ class Cron:
     def _publish(self) -> None:
         publish, hints = self._membership.publish, self._hints
         publish(published.KEYS, _keys_count(self._store))
-        publish(published.BYTES, self._size.update())
+        publish(published.BYTES, _stored_bytes(self._store))
         publish(published.HINTS, published.encode_hints({owner: len(rows) for owner, rows in hints.rows.items()}))
         if self._coordinator.table.has_regions:
             publish(published.LAGS, published.encode_lags(self._coordinator.relay.lags()))
@@ -202,35 +208,3 @@ class Cron:
             count, statistics.timed = statistics.calls - statistics.timed, statistics.calls
             statistics.microseconds += spent_us * count // total
             estimate_untimed(command, self._coordinator.request_stats, microseconds=spent_us // total)
-
-
-class SizeEstimate:
-    """Estimates how many bytes the keys and values of this node have, by the mean size of a recent sample."""
-
-    def __init__(self, store: Store) -> None:
-        self._store = store
-        self._partition = 0
-        self._keys = 0
-        self._bytes = 0
-
-    def update(self) -> int:
-        """Add records of the next partitions to the sample, and return the estimate."""
-        store, visited = self._store, 0
-        if not store.keys_count():
-            return 0
-        for _ in range(store.layout.count):
-            records = store.records(self._partition)
-            self._partition = (self._partition + 1) % store.layout.count
-            if not records:
-                continue
-            for (key, record), _ in zip(records.items(), range(KEYS_PER_SAMPLE), strict=False):
-                visited += 1
-                if holds_value(record):
-                    self._keys += 1
-                    self._bytes += len(key) + len(record) - HEADER_BYTES + store.elements.size(key)
-            if visited >= KEYS_PER_SAMPLE:
-                break
-        while self._keys > SAMPLED_KEYS_MAX:
-            self._keys //= 2
-            self._bytes //= 2
-        return _keys_count(store) * self._bytes // self._keys if self._keys else 0
