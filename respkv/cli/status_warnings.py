@@ -168,7 +168,6 @@ def archive_warnings(status: Status) -> list[Text]:
 
 def warnings(status: Status) -> list[Text]:
     down = [node for node in status.nodes if node.state == "down" and not node.has_left]
-    is_region_away = any(region.is_away for region in status.regions)
     lines = region_warnings(status, down) + database_warnings(status.databases)
     rebuilding = [
         f"{node.name} ({node.rebuild.percent}% copied)" if node.rebuild else node.name
@@ -197,19 +196,42 @@ def warnings(status: Status) -> list[Text]:
     if status.cluster.problem:
         # Nodes of 0.6.0 advise `recover` and `found`.
         lines.append(warning(UNSAFE_ADVICE.sub(IF_GONE, status.cluster.problem)))
-    if status.cluster.change is not None:
-        lines.append(Text(f"[INFO] {subject(status) or 'data moves between nodes'}: {progress(status.cluster.change)}"))
-        if awaited := [node for node in down if node.name in status.cluster.change.waits_for and not is_region_away]:
+    return lines + change_warnings(status, down)
+
+
+def change_warnings(status: Status, down: Sequence[Node]) -> list[Text]:
+    """Say how far a change of the ring is, or what it waits for."""
+    change, is_region_away = status.cluster.change, any(region.is_away for region in status.regions)
+    lines = [Text(f"[INFO] {subject(status) or 'data moves between nodes'}: {progress(change)}")] if change else []
+    if pairs := at_same_address(status, down, away={"joining"}, running="leaving"):
+        gone, back = pairs[0]
+        text = f"{back} is back at its address, and is leaving because {gone} was to take its place"
+        lines.append(warning(f"{text}. To let {back} stay: respkv cancel"))
+    elif change:
+        if awaited := [node for node in down if node.name in change.waits_for and not is_region_away]:
             lines.append(warning(waiting_for(status, awaited)))
-    elif replaced := [
-        (node, other) for node in down for other in status.nodes if other.state == "up" and other.place == node.place
-    ]:
-        pairs = ", ".join(f"{other.name} takes the place of {node.name}" for node, other in replaced)
-        lines.append(Text(f"[INFO] the directory at the same address is new: {pairs}"))
+    elif pairs := at_same_address(status, down, away={"joining", "member", "leaving"}, running="joining"):
+        text = ", ".join(f"{new} takes the place of {gone}" for gone, new in pairs)
+        lines.append(Text(f"[INFO] the directory at the same address is new: {text}"))
+    elif pairs := at_same_address(status, down, away={"joining"}, running="member"):
+        gone, back = pairs[0]
+        text = f"{gone} holds no data, and {back} runs at its address: {gone} is removed from the members"
+        lines.append(Text(f"[INFO] {text}"))
     elif status.cluster.waits and down and not status.cluster.problem and not is_region_away:
         waiting = f" ({who})" if (who := subject(status)) else ""
         lines.append(warning(f"no data moves while nodes are down{waiting}. {advice_to_leave(status, down)}"))
     return lines
+
+
+def at_same_address(status: Status, down: Sequence[Node], *, away: set[str], running: str) -> list[tuple[str, str]]:
+    """Return the names of a node that is down and of one that runs at its address, for all with these standings."""
+    others = [node for node in status.nodes if node.state == "up" and node.standing == running]
+    return [
+        (node.name, other.name)
+        for node in down
+        for other in others
+        if node.standing in away and other.place == node.place
+    ]
 
 
 def cleanup_notes(status: Status) -> list[Text]:

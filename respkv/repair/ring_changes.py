@@ -13,7 +13,8 @@ Rule 3: no change begins while a member is away, unless it is to leave. Where it
 returns or leaves. Nor does one begin while a node that stays has old copies of partitions: it could get one back, with
 values that were deleted meanwhile.
 Rule 4: a member whose disk was lost does not come back: another node runs at its address. It leaves the ring without
-being told.
+being told. So does a member without partitions once another one that stays runs at its address: that node had been
+started on an empty directory by mistake.
 Rule 5: after a newcomer was away for some time, its copies are no longer waited for by writes: the change goes back to
 its first stage.
 Rule 6: each region has its own quorums, so each is judged alone. A region that gets its first copies, or gives up its
@@ -146,16 +147,17 @@ class RingChanges:
 
         The member may have moved, and be about to return. So it has to be away for some time, and is only forgotten
         once it holds nothing. A node that holds partitions is not new: containers that restart may get each other's
-        addresses.
+        addresses. It displaces only a member that holds none, and only if it stays itself.
         """
         local = self._local
         if local.turn.now - self._since < after_s:
             return None
         displaced = local.membership.displaced()
+        staying = {member.node for member in ring.members if member.weight} if displaced else set()
         leaving = {
             node: other
             for node, other in displaced.items()
-            if ring.members[ring.places[node]].weight and other not in ring.holders
+            if node in staying and (other not in ring.holders or (other in staying and node not in ring.holders))
         }
         for node, other in leaving.items():
             advice = f"If that returns and is to stay: RESPKV WEIGHT {node[:8]} 1"

@@ -225,3 +225,20 @@ def test_a_leaving_member_that_restarts_at_another_address_is_still_waited_for()
     scene.run(5.0)
     assert scene.node(0).membership.displaced() == {leaving.me: other.me}
     assert not scene.node(0).live.lost
+
+
+@pytest.mark.slow
+def test_a_short_start_on_an_empty_directory_leaves_no_member_behind() -> None:
+    """The disk was not mounted. The new id stayed `down` for ever, which stopped all moves and all reaping."""
+    scene = filled(4, newcomers=1)
+    real, empty = scene.process(1), scene.process(3)
+    real.kill()
+    scene.world.grow()
+    scene.wait_until(lambda: empty.node and empty.me in scene.node(0).cluster.members)
+    scene.run(2.0)
+    empty.kill()
+    swap_addresses(real, empty)
+    real.start()
+    scene.wait_until(lambda: empty.me not in scene.node(0).cluster.members)
+    assert scene.node(0).cluster.ring.active == {scene.process(index).me for index in range(3)}
+    assert scene.ask(1, *(f"GET {key}" for key in KEYS)) == [b"v"] * len(KEYS)
