@@ -111,7 +111,9 @@ def leave(client: Any, nodes: Annotated[list[str], typer.Argument(metavar="NODE.
         )
     if affected := part_of_data(plan, partitions=plan.lost, databases=plan.databases_lost):
         shown.append(warning(f"all replicas of {affected} leave and are down. That data is lost unless one returns"))
-    done = "Data moves now. Stop a node only when it is shown as `left`: respkv status" + forgetting(chosen)
+    awaited, moves = when_data_moves([node for node in members if node.id not in wanted])
+    shown += awaited
+    done = f"{moves} Stop a node only when it is shown as `left`: respkv status" + forgetting(chosen)
     command = ["LEAVE", *chosen.words, "EPOCH", str(plan.epoch)]
     return Proposal(shown, f"Let {chosen.shown} leave?", command, done, chosen.nodes)
 
@@ -154,11 +156,12 @@ def rebalance(client: Any) -> Proposal:
     plan = report_of(client, Plan, "REBALANCE", "PLAN")
     if not plan.copies and not plan.database_copies:
         return Proposal([Text("All nodes hold their share already.")], "", [], "")
+    awaited, moves = when_data_moves(status_of(client).nodes)
     return Proposal(
-        plan_table(plan),
+        plan_table(plan) + awaited,
         "Move this data?",
         ["REBALANCE", "EPOCH", str(plan.epoch)],
-        "Data moves now. To watch it: respkv status",
+        f"{moves} To watch it: respkv status",
     )
 
 
@@ -189,6 +192,8 @@ def cancel(client: Any) -> Proposal:
 def forget(client: Any, name: Annotated[str, typer.Argument(metavar="NODE", help=NODES_HELP)]) -> Proposal:
     """Remove a node or a region that has left from the list of members."""
     chosen = choose(status_of(client).nodes, [name])
+    if leaving := [node.name for node in chosen.nodes if node.standing == "leaving"]:
+        raise RefusedError(f"{leaving[0]} is still leaving. Forget it when `respkv status` shows it as `left`")
     shown = [
         Text(f"{node.name} ({Address(node.host, node.port)}) {'has left' if node.has_left else 'holds data'}.")
         for node in chosen.nodes
@@ -322,6 +327,16 @@ def choose(nodes: Sequence[Node], names: Sequence[str]) -> Chosen:
     )
 
 
+def when_data_moves(others: Sequence[Node]) -> tuple[list[RenderableType], str]:
+    """Return a warning if a change has to wait for some of the nodes that it does not name, and when it begins."""
+    down = [node.name for node in others if node.state == "down" and node.standing in {"member", "joining"}]
+    if not down:
+        return [], "Data moves now."
+    names, (are, were) = ", ".join(down), ("is", "was") if len(down) == 1 else ("are", "were")
+    text = f"no data moves while {names} {are} down, because this plan counts on {'it' if len(down) == 1 else 'them'}"
+    return [warning(text)], f"Data moves once {names} {are} back, or {were} told to leave."
+
+
 def forgetting(chosen: Chosen) -> str:
     """Return what to do about regions that are gone. While they are members, the others keep their tombstones."""
     return "".join(
@@ -339,6 +354,10 @@ def part_of_data(plan: Plan, *, partitions: int, databases: list[int]) -> str:
     return " and ".join(parts + ([show_databases(databases)] if databases else []))
 
 
+def show_replicas(count: int) -> str:
+    return "1 replica" if count == 1 else f"{count} replicas"
+
+
 def fewer_copies(plan: Plan) -> list[RenderableType]:
     """Warn of the regions that will hold fewer copies of each key."""
     parts: list[RenderableType] = []
@@ -350,7 +369,7 @@ def fewer_copies(plan: Plan) -> list[RenderableType]:
             parts.append(warning(f"region {region} will hold no data. Move its clients to another region first"))
         elif after < before:
             parts.append(
-                warning(f"too few nodes remain in {region}: it will have {after} replicas instead of {before}")
+                warning(f"too few nodes remain in {region}: it will have {show_replicas(after)} instead of {before}")
             )
     return parts
 
@@ -375,7 +394,8 @@ def plan_table(plan: Plan) -> list[RenderableType]:
     if has_regions:
         parts += fewer_copies(plan)
     elif plan.replicas < before:
-        parts.append(warning(f"too few nodes remain: each key will have {plan.replicas} replicas instead of {before}"))
+        after = show_replicas(plan.replicas)
+        parts.append(warning(f"too few nodes remain: each key will have {after} instead of {before}"))
     if crowded := part_of_data(plan, partitions=plan.crowded, databases=plan.databases_crowded):
         parts.append(warning(f"{crowded} cannot be kept in as many zones as now"))
     if plan.sharing:

@@ -27,7 +27,7 @@ def test_a_region_leaves_by_a_plan(capsys: pytest.CaptureFixture[str]) -> None:
     shown = " ".join(capsys.readouterr().out.split())
     assert "Node Address Region" in shown
     assert "region us will hold no data" in shown
-    assert "too few nodes remain in eu: it will have 1 replicas instead of 2" in shown
+    assert "too few nodes remain in eu: it will have 1 replica instead of 2" in shown
     with pytest.raises(RefusedError, match="no member has the id or address asia, and the regions are eu, us"):
         leave(client, ["asia"])
 

@@ -81,6 +81,24 @@ def test_a_plan_warns_of_lost_replicas(capsys: pytest.CaptureFixture[str]) -> No
     assert " ".join(lines[-1]) == "[WARN] too few nodes remain: each key will have 2 replicas instead of 3"
 
 
+@pytest.mark.slow
+def test_a_plan_says_that_it_waits_for_a_node_that_stays_and_is_down(capsys: pytest.CaptureFixture[str]) -> None:
+    # All running nodes could be told to give their data to a dead one, and the answer was "Data moves now".
+    world = World(5)
+    client, dead = Client(world), world.addresses[3].node[:8]
+    world.crash(3)
+    world.run(8.0)
+    proposal = leave(client, ["127.0.0.1:7005"])
+    assert " ".join(shown(proposal, capsys)[-1]).startswith(f"[WARN] no data moves while {dead} is down")
+    assert proposal.done.startswith(f"Data moves once {dead} is back, or was told to leave. Stop a node only")
+    proposal = leave(client, [dead])
+    assert proposal.done.startswith("Data moves now.")
+    client.execute_command("RESPKV", *proposal.command)
+    assert leave(client, ["127.0.0.1:7005"]).done.startswith("Data moves now.")
+    with pytest.raises(RefusedError, match=f"{dead} is still leaving"):
+        forget(client, dead)
+
+
 def test_a_node_is_replaced_only_by_a_member() -> None:
     world = World(4)
     client = Client(world)
