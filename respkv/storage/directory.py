@@ -17,6 +17,7 @@ So it is not forgotten if a start is killed or refused.
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import struct
@@ -52,6 +53,7 @@ from respkv.storage.tables import Tables, TablesOptions
 from respkv.storage.tables_salvage import salvage
 
 _STATE_NAME: Final = re.compile(r"[a-z0-9][a-z0-9-]*")
+_PARTS: Final = ("log", "state", "tables")
 _WATERMARK = struct.Struct(f">{SALT_BYTES}s{OWNER_BYTES}sQ")
 
 
@@ -63,6 +65,15 @@ def state_path(directory: Path, name: str) -> Path:
 def pack_watermark(log: CommitLog, segment: int) -> bytes:
     """The watermark of tables that have everything from the segments below this one."""
     return _WATERMARK.pack(log.salt, log.owner, segment)
+
+
+def _refuse_part_of_another(path: Path) -> None:
+    """Raise ConfigurationError if a new node would begin in `log`, `state` or `tables` of another one."""
+    # These functions return False where the methods of Path raise PermissionError.
+    whole = Path(os.path.realpath(path))
+    is_part = whole.name in _PARTS and all(Path(whole.parent / name).is_dir() for name in _PARTS)
+    if is_part and not Path(whole / "state").is_dir():
+        raise ConfigurationError(f"{path} is a part of the data directory {whole.parent}: name that as `dir`")
 
 
 class Recovery:
@@ -125,6 +136,7 @@ class DataDirectory:
         """Create the directory if necessary, lock it, and read its small files. A newer format is refused untouched."""
         self.path = path
         refuse_newer_format(path)
+        _refuse_part_of_another(path)
         make_directory(path)
         self._lock = DirectoryLock(path)
         for name in ("state", "log"):

@@ -141,6 +141,8 @@ def test_included_files_are_read_in_place() -> None:
     [
         ("loglevel foo", "argument(s) must be one of the following: debug, verbose, notice, warning, nothing"),
         ("foo", "Bad directive or wrong number of arguments"),
+        ("maxmemroy", "Bad directive or wrong number of arguments. Did you mean maxmemory?"),
+        ("archive_url", "Bad directive or wrong number of arguments. Did you mean archive-url?"),
         ("port", "wrong number of arguments"),
         ("port 1 2", "wrong number of arguments"),
         ('PORT "79" # hi', "wrong number of arguments"),

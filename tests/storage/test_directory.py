@@ -313,3 +313,16 @@ def test_a_file_of_another_user_is_no_damage(path: Path, monkeypatch: pytest.Mon
     node = Node(path)
     assert (node.damages, node.is_complete, node.keys()) == ([], True, {b"a", b"b", b"c"})
     node.stop()
+
+
+@pytest.mark.parametrize("name", ["tables", "log", "state"])
+def test_a_part_of_a_data_directory_is_not_taken_for_an_empty_one(tmp_path: Path, name: str) -> None:
+    """A new node began there, joined the cluster, and put its files among those of the real one."""
+    directory = DataDirectory(tmp_path)
+    directory.recover(owner=OWNER).close()
+    directory.close()
+    before = sorted(tmp_path.rglob("*"))
+    with pytest.raises(ConfigurationError, match=f"is a part of the data directory {tmp_path}"):
+        DataDirectory(tmp_path / name)
+    assert sorted(tmp_path.rglob("*")) == before
+    DataDirectory(tmp_path / "another-node").close()
