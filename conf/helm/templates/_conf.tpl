@@ -29,6 +29,11 @@
 {{- include "respkv.bytes" (($resources.limits).memory | default ($resources.requests).memory | default 0) -}}
 {{- end }}
 
+{{/* In MB: what a node takes whatever its data, with the child process that ships the archive. */}}
+{{- define "respkv.baseMemory" -}}
+{{- add 150 (.Values.archive.url | empty | ternary 0 70) -}}
+{{- end }}
+
 {{/*
 In MB. A process takes up to 1.5 times maxmemory, plus table-cache-size, 150 MB and 2 bytes for each key (docs/sizing.md).
 A tenth of the limit is left for these keys and for the buffers of clients. Half of the limit is the most.
@@ -36,7 +41,7 @@ A tenth of the limit is left for these keys and for the buffers of clients. Half
 {{- define "respkv.maxmemory" -}}
 {{- $limit := div (include "respkv.memory" .) 1048576 }}
 {{- $cache := div (include "respkv.bytes" (get .Values.config "table-cache-size" | default "32mb")) 1048576 }}
-{{- max 16 (min (div $limit 2) (div (mul 2 (sub (div (mul $limit 9) 10) (add $cache 150))) 3)) -}}
+{{- max 16 (min (div $limit 2) (div (mul 2 (sub (div (mul $limit 9) 10) (add $cache (include "respkv.baseMemory" .)))) 3)) -}}
 {{- end }}
 
 {{/* In MB: what the process of a node may take by that formula, without its keys. */}}
@@ -44,7 +49,7 @@ A tenth of the limit is left for these keys and for the buffers of clients. Half
 {{- $given := .Values.config.maxmemory }}
 {{- $maxmemory := include "respkv.bytes" (kindIs "invalid" $given | ternary (printf "%smb" (include "respkv.maxmemory" .)) $given) }}
 {{- $cache := include "respkv.bytes" (get .Values.config "table-cache-size" | default "32mb") }}
-{{- add (div (add (div (mul $maxmemory 3) 2) $cache) 1048576) 150 -}}
+{{- add (div (add (div (mul $maxmemory 3) 2) $cache) 1048576) (include "respkv.baseMemory" .) -}}
 {{- end }}
 
 {{- define "respkv.conf" -}}
