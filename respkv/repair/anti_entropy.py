@@ -10,6 +10,8 @@ Rule 3: a node takes part in one exchange at a time.
 Rule 4: while partitions move, each pair that shares them is compared at once, because the change waits for it. So data
 can move away from a node whose disk is nearly full.
 Rule 5: nodes of different regions are a pair only for linearizable databases. `regions.comparisons` does the rest.
+Rule 6: a node that left the ring while it was away may return with writes that only it has. It gives them only to the
+replicas that it reaches first. So all pairs are compared once it has handed over its copies.
 """
 
 from __future__ import annotations
@@ -91,8 +93,8 @@ class _Pair:
     returns: int = -1
     """How many times the other node had returned at the last look."""
     is_urgent: bool = False
-    """Whether the other node was away since the last exchange, or stored nothing then. It may not know it, if its
-    process was stopped."""
+    """Whether the other node was away since the last exchange, or stored nothing then, or rule 6 applies. It may
+    not know it, if its process was stopped."""
     is_behind: bool = False
     """Whether the other node has missed writes without hints since the last exchange."""
     compared_returns: int = -1
@@ -127,6 +129,8 @@ class AntiEntropy:
         self._request_far = request_far
         self._rng = rng
         self._pairs: dict[NodeId, _Pair] = {}
+        self._leaver_returns: dict[NodeId, int] = {}
+        """For each member that has left: how many times it had returned when it left, or last handed over."""
         self._table: RouteTable | None = None
         """The routes that the pairs follow from."""
         self._exchange: Exchange | None = None
@@ -218,16 +222,30 @@ class AntiEntropy:
         self._table = table
         missed = self._local.hints.take_missed()
         self._watch_far_hints()
+        has_late_writes = self._note_handovers()
         for peer, pair in self._pairs.items():
             pair.is_behind = pair.is_behind or peer in missed
             returns = self._returns.get(peer, 0)
-            if returns != pair.returns:
+            if returns != pair.returns or has_late_writes:
                 # The wait for hints begins again, but only once for each exchange. Otherwise a flapping node would
                 # postpone it for ever.
                 pair.due = min(pair.due, now + RETURN_S) if pair.is_urgent else now + RETURN_S
                 pair.returns = returns
                 pair.is_urgent = True
             pair.due = min(pair.due, now + max(interval, RETRY_S))
+
+    def _note_handovers(self) -> bool:
+        """Return whether a member that has left has returned and handed over its copies since the last call."""
+        ring, published_by = self._local.cluster.ring, self._local.membership.application_value
+        former, self._leaver_returns = self._leaver_returns, {}
+        has_handed_over = False
+        for node in ring.places.keys() - ring.active:
+            returns = self._returns.get(node, 0)
+            known = former.get(node, returns)
+            if known != returns and published_by(node, published.CLEANUP) == f"{ring.epoch}.0":
+                known, has_handed_over = returns, True
+            self._leaver_returns[node] = known
+        return has_handed_over
 
     def _publish(self) -> None:
         """Tell which replicas are known to differ from this one, and which may."""

@@ -1,6 +1,6 @@
 """Orders of events in changes of the ring that random seeds hardly ever play.
 
-Each fails with a planted bug, see `planted.SCENES`.
+Most fail with a planted bug, see `planted.SCENES`.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import pytest
 from respkv.cluster.state import VOTES_FILE
 from respkv.placement.ring import BOTH
 from respkv.repair.ring_changes import ABSENCE_MAX_S
+from respkv.simulation.copies import held_record
 from tests.simulation.scene import Scene, both_ways
 
 NO_REPAIRS = {"sloppy-quorum": "no", "anti-entropy-interval": "0", "max-hint-window": "0", "read-repair": "off"}
@@ -132,3 +133,21 @@ def test_a_node_that_gets_its_partitions_back_brings_back_no_deleted_keys() -> N
     scene.wait_until(lambda: scene.node(0).cluster.ring.stage, within_s=300.0)
     scene.wait_until(lambda: not scene.node(0).cluster.ring.stage, within_s=300.0)
     assert read(scene, 3, keys) == {None}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hint_window", ["10800", "0"])
+def test_writes_that_a_node_hands_over_after_it_has_left_soon_reach_all_replicas(hint_window):
+    """It gives them to the first replica that it reaches: from its hints, or without any in its cleanup."""
+    rare = {"anti-entropy-interval": "3600", "gossip-interval": "500", "max-hint-window": hint_window}
+    scene = Scene(nodes=4, look_s=0.2, directives={**rare, "write-quorum": "one"})
+    key, leaver = scene.key_of(primary=3), scene.process(3).me
+    scene.cut(*both_ways(3, 0, 1, 2), breaks=True)
+    scene.run(2.0)
+    assert scene.ask(3, f"SET {key} alone") == [b"OK"]
+    assert scene.ask(0, f"RESPKV LEAVE {leaver}") == [b"OK"]
+    scene.wait_until(lambda: leaver not in scene.node(0).cluster.ring.active, within_s=90.0)
+    scene.mend(*both_ways(3, 0), breaks=True)
+    scene.wait_until(lambda: held_record(scene.process(0), key.encode()))
+    scene.mend(*both_ways(3, 1, 2), breaks=True)
+    scene.wait_until(lambda: not scene.differences(), within_s=10.0)
