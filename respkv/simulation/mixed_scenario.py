@@ -25,8 +25,8 @@ RATIOS: Final = {
     Feature.ABSENCE: 0.15,
     Feature.COPIES: 0.25,
     Feature.BACKUPS: 0.25,
-    Feature.MEMBERS: 0.2,
-    Feature.FACTOR: 0.15,
+    Feature.MEMBERS: 0.18,
+    Feature.FACTOR: 0.12,
     Feature.SHARDS: 0.25,
 }
 """How often each feature is drawn. A long absence makes a seed twice as expensive, and so does a change of members."""
@@ -44,8 +44,8 @@ SEARCHED: Final = 6
 HARMFUL: Final = frozenset((Feature.ABSENCE, Feature.COPIES, Feature.EDITS))
 """The features that count as faults."""
 RING_CHANGES: Final = frozenset((Feature.MEMBERS, Feature.FACTOR))
-MOVING_LOAD_S: Final = 4.0
-"""The shortest load of a seed with such a change. Partitions begin to move a second after it at the earliest."""
+MOVING_LOAD_S: Final = 7.0
+"""The shortest load of a seed with such a change. With faults, partitions begin to move seconds after it."""
 ROOMY_BYTES: Final = 40_000
 """The `maxmemory` of seeds without that feature. The stock exceeds it, but what has to stay in memory fits, so no write
 is refused. Indexes need three times as much."""
@@ -102,7 +102,10 @@ def draw_without_stock(seed: int, *, forced: Collection[Feature] = (), without: 
     if Feature.INDEXES in features:
         scenario = _with_indexes(scenario, random.Random(f"mixed indexes {seed}"))
     if not features.isdisjoint(RING_CHANGES):
-        scenario = replace(scenario, spared="", load_s=max(scenario.load_s, MOVING_LOAD_S))
+        # The longer load has as many packets and faults as the short one, so it costs little more.
+        load_s = max(scenario.load_s, MOVING_LOAD_S)
+        pause_s = scenario.fault_pause_s * load_s / scenario.load_s
+        scenario = replace(scenario, spared="", load_s=load_s, fault_pause_s=pause_s)
     if Feature.FACTOR in features:
         scenario = _with_factors(scenario)
     if Feature.MEMBERS in features:

@@ -8,6 +8,7 @@ from respkv.simulation.features import Feature
 from respkv.simulation.history import Outcome
 from respkv.simulation.process import Process
 from respkv.simulation.programs import Program, Programs
+from respkv.simulation.world import EARLY_S
 
 ACTIONS: Final = 5
 """About this many pauses between actions fit into the load."""
@@ -38,7 +39,7 @@ class OrderlyChanges(Programs):
             yield from self.call(0, [[b"SENTINEL", b"FAILOVER", b"db%d" % self.rng.choice(databases)]])
 
     def _repeat(self, words: list[bytes]) -> Program:
-        while (yield self.pause(ACTIONS)) is None and not self.is_over:
+        while (yield self.rng.uniform(0.0, EARLY_S)) is None and not self.is_over:
             if any(request.outcome is Outcome.DONE for request in (yield from self.call(0, [words]))):
                 return
 

@@ -16,9 +16,8 @@ from respkv.simulation.features import Feature
 from respkv.simulation.history import Outcome
 from respkv.simulation.process import Process
 from respkv.simulation.programs import Program, Programs, Wait, send
+from respkv.simulation.world import EARLY_S
 
-DEATH_RATIO: Final = 0.4
-"""The machine dies within this part of the load, or later if a node has just started with a copied directory."""
 RETRY_S: Final = 0.25
 
 
@@ -35,7 +34,7 @@ class Replacement(Programs):
 
     def _replace(self, dead: Process) -> Program:
         world = self.world
-        yield self.rng.uniform(0.0, DEATH_RATIO * world.scenario.load_s)
+        yield self.rng.uniform(0.0, EARLY_S)
         while not self._can_lose_machine():
             yield RETRY_S
             if self.is_over:
@@ -43,7 +42,7 @@ class Replacement(Programs):
         world.trace.note(f"n{dead.index} dies for ever")
         dead.lose()
         dead.wipes.append(world.schedule.now)
-        while not world.nodes() or any(dead.me in node.cluster.members for _, node in world.nodes()):
+        while not all(_has_forgotten(process, dead=dead) for process in world.present):
             yield RETRY_S
             if world.nodes():
                 yield from self._advance(dead, through=self.rng.choice(world.nodes())[0])
@@ -73,6 +72,11 @@ class Replacement(Programs):
         requests = yield from send(reader, [[b"RESPKV", *words]])
         reader.close()
         return requests[0].reply if requests and requests[0].outcome is Outcome.DONE else None
+
+
+def _has_forgotten(process: Process, *, dead: Process) -> bool:
+    node = process.node
+    return node is not None and node.cluster.is_founded and dead.me not in node.cluster.members
 
 
 def _has_vote(process: Process) -> bool:

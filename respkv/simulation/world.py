@@ -25,6 +25,9 @@ from respkv.versions.clock import ACCEPTED_AFTER_S
 SKEW_MAX_MS = 2000.0
 """Clocks that are further apart are corrected before the end. Otherwise a run would wait hours for keys to expire."""
 SKEW_MENDED_MS = 20.0
+EARLY_S = 1.5
+"""A mixed seed begins its changes of the ring within this time. So partitions move while its short load lasts, and
+often when a long absence begins."""
 STEP_S = 0.1
 CLIENT_DELAY_S = (0.00005, 0.0004)
 
@@ -86,8 +89,9 @@ class World:
 
     def grow(self) -> None:
         """Start the other nodes during the load."""
+        latest_s = EARLY_S if self.scenario.features else 0.6 * self.scenario.load_s
         for process in self.processes[self._founders_count :]:
-            self.schedule.after(self.rng.uniform(0.0, 0.6 * self.scenario.load_s), process.start)
+            self.schedule.after(self.rng.uniform(0.0, latest_s), process.start)
 
     @property
     def index_of(self) -> dict[NodeId, int]:
