@@ -8,7 +8,7 @@ import pytest
 from tools.cluster.harness import running_cluster, wait_until
 from tools.cluster.wire import is_error
 from tools.faults.scenes import kill, start
-from tools.faults.systems import DATABASE, running
+from tools.faults.systems import DATABASE, SHARDS, running
 from tools.faults.workloads import recording
 
 pytestmark = pytest.mark.cluster
@@ -18,8 +18,9 @@ SUCCESSES = 100
 
 
 @pytest.mark.slow
-def test_locks_names_transfers_and_jobs_survive_the_death_of_the_leader(tmp_path):
-    with running("respkv", tmp_path, LINEARIZABLE, count=3) as system, recording(system) as history:
+@pytest.mark.parametrize(("name", "directives"), [("respkv", LINEARIZABLE), (SHARDS, ["--db0-shards", "4"])])
+def test_locks_names_transfers_and_jobs_survive_the_death_of_the_leader(tmp_path, name, directives):
+    with running(name, tmp_path, directives, count=3) as system, recording(system) as history:
 
         def wait_for_work():
             wanted = history.successes_count() + SUCCESSES

@@ -33,6 +33,8 @@ KEYS = 100_000
 ROUND_S = 1.5
 AFTERMATH_S = 0.2
 """The processor time after the last reply counts too: replicas catch up, and leaders propose empty writes."""
+NO_TIME_S = 1e-9
+"""The length of a run that only opens and closes its connections."""
 COST_RATIOS_MAX = {(16, 500): 1.5}
 """The goals, by the numbers of shards and of clients."""
 HEADS = ("load", "microseconds", "microseconds together", "ratio of cost", "a second", "a second together")
@@ -51,6 +53,8 @@ class _Load:
     def __init__(self, cluster: Cluster, folder: Path, keys: dict[int, list[bytes]], *, greeting: Command) -> None:
         """`keys` has the keys for each port."""
         self._cluster, self._keys, self._greeting = cluster, keys, greeting
+        self._connecting_s: dict[int, float] = {}
+        """The processor time of a run without requests, by the number of clients."""
         self._replayers: dict[int, Replayer] = {}
         for port in keys:
             (folder / str(port)).mkdir()
@@ -92,11 +96,19 @@ class _Load:
     def _processor_s(self) -> float:
         return sum(processor_s(node.pid) for node in self._cluster.nodes)
 
-    def measure(self, name: str, *, clients: int, seconds: float) -> Cost:
+    def _timed(self, name: str, *, clients: int, seconds: float) -> tuple[list[Run], float]:
+        """Play the load, and also return the processor time of all nodes."""
         before_s = self._processor_s()
         runs = self._play(name, clients=clients, seconds=seconds)
         time.sleep(AFTERMATH_S)
-        operation_s = (self._processor_s() - before_s) / sum(run.operations for run in runs)
+        return runs, self._processor_s() - before_s
+
+    def measure(self, name: str, *, clients: int, seconds: float) -> Cost:
+        if clients not in self._connecting_s:
+            empty_runs = [self._timed(name, clients=clients, seconds=NO_TIME_S) for _ in range(2)]
+            self._connecting_s[clients] = min(taken_s for _, taken_s in empty_runs)
+        runs, taken_s = self._timed(name, clients=clients, seconds=seconds)
+        operation_s = (taken_s - self._connecting_s[clients]) / sum(run.operations for run in runs)
         return Cost(operation_s * 1e6, sum(run.operations / run.seconds for run in runs))
 
 

@@ -1,0 +1,28 @@
+"""Shards that have the same leader get their detours one by one, because their replicas differ."""
+
+from __future__ import annotations
+
+import pytest
+
+from respkv.consensus.leaders import find_detours, leader_with_majority
+from tests.simulation.scene import both_ways
+from tests.simulation.sharded import replicas, sharded_scene
+
+pytestmark = pytest.mark.slow
+
+
+def test_only_the_shards_whose_leader_is_cut_off_from_their_replicas_get_a_detour():
+    scene = sharded_scene(16, nodes=5)
+    leader, *followers = replicas(scene, "k")
+    outsider = min(set(range(5)) - {leader, *followers})
+    scene.cut(*both_ways(leader, *followers))
+    scene.run(6.0)
+    node = scene.node(outsider)
+    table, me = node.coordinator.table, node.coordinator.me
+    cut_off = scene.node(leader).coordinator.me
+    led = [group for group in table.ring.deciding if table.first_live[table.ring.layout.first(group)] == cut_off]
+    able = {group: leader_with_majority(group, table, node.membership, me=me) for group in led}
+    detours = find_detours(table, node.membership, me=me)
+    assert detours == {group: each for group, each in able.items() if each not in {cut_off, me}}
+    assert 0 < len(detours) < len(led)
+    assert scene.ask(outsider, "INCR k", "GET k") == [1, b"1"]
