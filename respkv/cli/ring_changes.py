@@ -385,7 +385,10 @@ def plan_table(plan: Plan) -> list[RenderableType]:
         held = [show_share(count / plan.partitions) for count in (share.partitions_before, share.partitions_after)]
         cells = held * plan.is_spread + [str(share.databases_before), str(share.databases_after)] * has_databases
         grid.add_row(share.name, share.address, *[share.region] * has_regions, *[share.zone or "-"] * has_zones, *cells)
-    copies = [f"{plan.copies} copies of partitions"] * plan.is_spread
+    count, unit = (
+        (plan.copies * plan.shards // plan.partitions, "shards") if plan.shards else (plan.copies, "partitions")
+    )
+    copies = [f"{count} copies of {unit}"] * plan.is_spread
     copies += [f"{sum(plan.database_copies.values())} copies of databases"] * has_databases
     parts: list[RenderableType] = [grid, Text(f"{' and '.join(copies)} are made, with about {show_bytes(plan.bytes)}.")]
     if plan.database_copies:

@@ -14,6 +14,7 @@ from rich.text import Text
 from respkv.cli.link_warnings import link_warnings
 from respkv.cli.machine_warnings import machine_warnings
 from respkv.cli.output import warning
+from respkv.cli.status_shards import shard_warnings, shards_of, short_of_replicas
 from respkv.client.units import show_count, show_databases, show_duration, show_nodes, show_share
 from respkv.cluster.advice import IF_GONE, IF_REGION_GONE
 from respkv.commands.cluster.reports import Change, Database, Node, Region, Status
@@ -30,7 +31,7 @@ def database_warnings(described: Sequence[Database]) -> list[Text]:
         lines.append(f"no quorum for reads or for writes in {show_databases(failing)}")
     for each in described:
         name = f"the linearizable database {each.number}"
-        if each.is_leaderless:
+        if each.is_leaderless and not each.shards:
             replicas = ", ".join(node[:8] for node in each.replicas)
             lines.append(f"{name} refuses all commands until a majority of its replicas is in contact: {replicas}")
         if each.is_linearizable and len(each.replicas) == 1:
@@ -57,6 +58,11 @@ def down_warning(status: Status, region: Region, down: Sequence[Node]) -> Text:
             "partition moves and no tombstone is reaped. " + remedy(status, region)
         )
     who = f"{show_nodes(len(down))} down{f' in {region.name}' if status.regions else ''}"
+    if shards_of(status):
+        who += f": {short_of_replicas(status, down)}"
+        if all(each.is_linearizable for each in status.databases):
+            return warning(who)
+        who += ". In available databases"
     inside = [node for node in status.nodes if not status.regions or node.region == region.name]
     counting = sum(node.state != "down" and not node.rebuilding and not node.has_left for node in inside)
     if region.copies and counting < min(status.cluster.w, region.copies):
@@ -97,7 +103,7 @@ def refusal_warnings(status: Status) -> list[Text]:
     if not lines:
         return []
     storing = {node.id for node in status.nodes if node.state != "down" and not node.refuses_writes}
-    for each in status.databases:
+    for each in [database for database in status.databases if not database.shards]:
         if each.is_linearizable and each.has_quorum and 2 * len(storing & {*each.replicas}) <= len(each.replicas):
             text = f"the linearizable database {each.number} refuses writes until most of its replicas store them"
             lines.append(warning(text))
@@ -168,7 +174,7 @@ def archive_warnings(status: Status) -> list[Text]:
 
 def warnings(status: Status) -> list[Text]:
     down = [node for node in status.nodes if node.state == "down" and not node.has_left]
-    lines = region_warnings(status, down) + database_warnings(status.databases)
+    lines = region_warnings(status, down) + database_warnings(status.databases) + shard_warnings(status)
     rebuilding = [
         f"{node.name} ({node.rebuild.percent}% copied)" if node.rebuild else node.name
         for node in status.nodes

@@ -304,7 +304,7 @@ class _Readings(Collector):
         )
         for shard in (each for database in self._databases for each in database.shards):
             quorum.add_metric([str(shard.number)], shard.leader is not None)
-            if shard.leader in names:
+            if shard.leader and shard.leader in names:
                 leader.add_metric([str(shard.number), names[shard.leader]], 1)
         yield from (quorum, leader)
 
