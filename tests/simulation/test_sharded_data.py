@@ -137,6 +137,29 @@ def test_keys_leave_memory_and_return_but_the_records_of_shards_stay():
         restart(scene)
 
 
+def test_backups_and_queries_have_each_write_while_shards_move_on_disk():
+    scene = sharded_scene(4, nodes=4, newcomers=1, directives={"maxmemory": "300000"}, memtable_bytes=1 << 12)
+    assert scene.ask(0, "FT.CREATE all PREFIX 1 h SCHEMA n NUMERIC") == [b"OK"]
+    keys = [f"k{number}" for number in range(120)]
+    write(scene, "v" * 3000, keys)
+    freeze(scene)
+    assert not scene.node(0).store.residency.resident
+    scene.process(3).start()
+    scene.wait_until(lambda: scene.node(0).cluster.ring.stage, step_s=0.01)
+    count = 0
+    while not count or scene.world.unrest():
+        count += 1
+        assert count < 100
+        assert scene.ask(0, f"HSET h{count} n 1", "FT.SEARCH all * LIMIT 0 0") == [1, [count]]
+        snapshot = Backups(scene.world).back_up(scene.process(1))
+        assert snapshot is not None
+        assert len(snapshot.values) == len(keys) + count
+        scene.run(0.2)
+    assert scene.node(3).store.keys_count()
+    assert scene.ask(3, "DBSIZE", "FT.SEARCH all * LIMIT 0 0") == [len(keys) + count, [count]]
+    assert sum(node.store.keys_count() for _, node in scene.world.nodes()) == 3 * (len(keys) + count)
+
+
 def test_the_limit_of_the_database_does_not_depend_on_the_number_of_shards():
     counts = []
     for shards in (1, 16):
@@ -183,3 +206,28 @@ def test_a_flush_around_the_switch_hides_no_later_key(delay_s):
     assert values(Backups(scene.world).back_up(scene.process(2))) == dict.fromkeys(KEYS, "new")
     restart(scene)
     assert scene.ask(2, f"MGET {' '.join(KEYS)}") == [[b"new"] * len(KEYS)]
+
+
+def test_a_cache_beside_the_shards_evicts_only_its_own_keys():
+    directives = {"maxmemory": "40000", "maxmemory-policy": "allkeys-lru", "db1-maxmemory-policy": "allkeys-lru"}
+    scene = sharded_scene(4, directives=directives)
+    write(scene, "v" * 3000)
+    assert scene.ask(1, "SELECT 1") == [b"OK"]
+    for number in range(60):
+        scene.ask(1, f"SET cached{number} {'v' * 1000}")
+        scene.run(0.1)
+    scene.wait_until(lambda: scene.ask(1, "DBSIZE")[0] < 45)
+    assert scene.ask(2, "DBSIZE", f"EXISTS {' '.join(KEYS)}") == [len(KEYS)] * 2
+
+
+def test_a_node_that_lost_its_disk_gets_the_keys_and_the_proposals_of_its_shards():
+    scene = sharded_scene(4, directives={"maxmemory": "40000"}, memtable_bytes=1 << 12, section_cells=4)
+    write(scene, "v" * 3000)
+    assert scene.ask(0, f"SADD large {' '.join(map(str, range(200)))}") == [200]
+    freeze(scene)
+    scene.process(1).kill(emptied=True)
+    scene.process(1).start()
+    scene.wait_for_rest()
+    assert all(scene.node(1).local.acceptor.proposal(DATABASES + shard) for shard in range(4))
+    assert (scene.node(1).store.keys_count(), scene.differences()) == (len(KEYS) + 1, [])
+    assert scene.ask(1, "SCARD large", "DBSIZE") == [200, len(KEYS) + 1]
