@@ -19,8 +19,8 @@ from tools.cluster.harness import running_cluster
 
 NODES_COUNT = 4
 EXPECTED_NAME = "expected.msgpack"
-# The notes of RocksDB about the machine, and the ports that the nodes had.
-LEFT_OUT = ("tables/LOG*", "tables/OPTIONS-*", "state/addresses")
+# The notes of RocksDB about the machine, and the ports and the archive's path that the nodes had.
+LEFT_OUT = ("tables/LOG*", "tables/OPTIONS-*", "state/addresses", "holds/*", "holds/*/*")
 
 
 def archive_of(commit):
@@ -50,9 +50,15 @@ def make(commit, folder):
             node.entry = [*command, "server"]
         cluster.start()
         expected = contents.fill(cluster, has_collections=commit != FORMAT_1)
+    pack(data, archive_of(commit), expected, "n?/**/*")
+
+
+def pack(data, packed, expected, *patterns):
+    """Write some files of a folder, and what they must hold, for `extract_from`."""
     (data / EXPECTED_NAME).write_bytes(msgspec.msgpack.encode(expected))
-    paths = [path for path in sorted(data.glob("n?/**/*")) if path.is_file() and not any(map(path.match, LEFT_OUT))]
-    with tarfile.open(archive_of(commit), "w:xz") as archive:
+    found = sorted(path for pattern in patterns for path in data.glob(pattern))
+    paths = [path for path in found if path.is_file() and not any(map(path.match, LEFT_OUT))]
+    with tarfile.open(packed, "w:xz") as archive:
         for path in [*paths, data / EXPECTED_NAME]:
             member = tarfile.TarInfo(str(path.relative_to(data)))
             member.size = path.stat().st_size

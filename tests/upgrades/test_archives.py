@@ -6,19 +6,16 @@ format: python -m tests.upgrades.test_archives
 
 from __future__ import annotations
 
-import io
-import tarfile
 import tempfile
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from respkv.archive.layout import FORMAT
 from tests.support.archives import wait_archived
 from tests.support.command_line import respkv
 from tests.upgrades import contents
-from tests.upgrades.stored import EXPECTED_NAME, NODES_COUNT, extract_from
+from tests.upgrades.stored import NODES_COUNT, extract_from, pack
 from tools.cluster.harness import NodeProcess, running_cluster, wait_until
 
 FOLDER = Path(__file__).parent / "archives"
@@ -57,13 +54,8 @@ def make(folder):
         known = set(folder.glob("archive/*/*/*/base/*"))
         wait_until("there are later bases", lambda: len(set(folder.glob("archive/*/*/*/base/*")) - known) > 6)
         wait_archived(cluster.running)
-    (folder / EXPECTED_NAME).write_bytes(msgspec.msgpack.encode(expected))
     FOLDER.mkdir(exist_ok=True)
-    with tarfile.open(FOLDER / f"{FORMAT}.tar.xz", "w:xz") as packed:
-        for path in [*filter(Path.is_file, sorted(folder.glob("archive/**/*"))), folder / EXPECTED_NAME]:
-            member = tarfile.TarInfo(str(path.relative_to(folder)))
-            member.size = path.stat().st_size
-            packed.addfile(member, io.BytesIO(path.read_bytes()))
+    pack(folder, FOLDER / f"{FORMAT}.tar.xz", expected, "archive/**/*")
 
 
 if __name__ == "__main__":
