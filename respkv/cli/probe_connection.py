@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from respkv.cli.probe_target import Target
-from respkv.client.replies import refusal_of
+from respkv.client.replies import password_refusal, refusal_of, with_tls_advice
 from respkv.errors import RespkvError
 
 TIMEOUT_S: Final = 3.0
@@ -87,16 +87,14 @@ class ProbeConnection:
     def _refused(self, error: str) -> NoAnswerError:
         code, _, text = error.partition(" ")
         if error.startswith(_OF_PASSWORDS):
-            return NoAnswerError(
-                f"{self._target} refused the password: {text.rstrip('.')}. {self._target.password_advice}"
-            )
+            return NoAnswerError(password_refusal(text, server=str(self._target), advice=self._target.password_advice))
         if error.startswith(_OF_CONNECTIONS):
             return self._silent(text)
         refusal = refusal_of(text if code in {"ERR", "NOPERM"} else error)
         return _CommandRefusedError(f"{self._target} answered: {refusal}")
 
     def _silent(self, why: str) -> NoAnswerError:
-        return NoAnswerError(f"no answer from {self._target}: {why}")
+        return NoAnswerError(f"no answer from {self._target}: {with_tls_advice(why, has_tls=self._target.has_tls)}")
 
 
 def _connected(target: Target) -> socket.socket:

@@ -15,6 +15,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from respkv.client.replies import pairs_of as pairs_of  # noqa: PLC0414 - for those who connect
+from respkv.client.replies import password_refusal, with_tls_advice
 from respkv.client.replies import refusal_of as refusal_of  # noqa: PLC0414
 from respkv.config.founders import host_and_port
 from respkv.errors import RespkvError
@@ -115,11 +116,11 @@ def explained(address: Address) -> Iterator[None]:
     try:
         yield
     except redis.AuthenticationError as error:
-        raise UnreachableError(
-            f"{address} refused the password: {str(error).rstrip('.')}. {address.password_advice}"
-        ) from None
+        said = password_refusal(str(error), server=str(address), advice=address.password_advice)
+        raise UnreachableError(said) from None
     except (redis.ConnectionError, redis.TimeoutError, OSError) as error:
-        raise UnreachableError(f"no answer from {address}: {error}") from None
+        has_tls = address.options.get("connection_class") is redis.SSLConnection
+        raise UnreachableError(f"no answer from {address}: {with_tls_advice(str(error), has_tls=has_tls)}") from None
     except redis.ResponseError as error:
         number = f" {address.options.get('db', 0)}" if is_database_refused(error) else ""
         raise UnreachableError(f"{address} answered: {refusal_of(error)}{number}") from None

@@ -19,6 +19,26 @@ def refusal_of(error: Exception | str) -> str:
     return f"{unknown}. This tool needs it; see whether rename-command has taken it away" if found else str(error)
 
 
+def password_refusal(error: str, *, server: str, advice: str) -> str:
+    """Return the message for a server that has refused a login. `advice` says where the password comes from."""
+    if "without any password configured" in error:
+        return f"{server} has no password, but one was given. Leave it out, or set requirepass there"
+    return f"{server} refused the password: {error.rstrip('.')}. {advice}"
+
+
+def with_tls_advice(error: str, *, has_tls: bool) -> str:
+    """Return the text of a failed connection, with the likely cause if that is TLS."""
+    if "WRONG_VERSION_NUMBER" in error:
+        advice = "The port has no TLS"
+    elif "CERTIFICATE_REQUIRED" in error:
+        advice = "The server asks for a certificate: give --cert and --key"
+    elif not has_tls and "Connection closed by server" in error:
+        advice = "If the port needs TLS, use --tls or a URL with rediss://"
+    else:
+        return error
+    return f"{error.rstrip('.')}. {advice}"
+
+
 def service_of(client: Any) -> dict[str, str]:
     """Return the fields of CLUSTER INFO that say what a node serves.
 

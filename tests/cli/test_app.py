@@ -3,9 +3,11 @@ from __future__ import annotations
 import socket
 
 import pytest
+import redis
 
 from respkv import __version__
 from respkv.cli.app import COMMANDS
+from respkv.client.connection import Address, UnreachableError, explained
 from tests.support.command_line import respkv
 
 
@@ -37,3 +39,17 @@ def test_an_unreachable_node_means_exit_code_2(line: str, capsys: pytest.Capture
         port = unused.getsockname()[1]
         assert respkv(*line.split(), "-p", port) == 2
     assert f"no answer from 127.0.0.1:{port}" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("error", "said"),
+    [
+        (redis.ConnectionError("Connection closed by server."), "If the port needs TLS"),
+        (redis.ConnectionError("[SSL: WRONG_VERSION_NUMBER] wrong version number"), "The port has no TLS"),
+        (redis.ConnectionError("[SSL: TLSV13_ALERT_CERTIFICATE_REQUIRED] tlsv13 alert"), "--cert and --key"),
+        (redis.AuthenticationError("AUTH <password> called without any password configured"), "has no password"),
+    ],
+)
+def test_a_wrong_way_to_log_in_is_explained(error: Exception, said: str) -> None:
+    with pytest.raises(UnreachableError, match=said), explained(Address("127.0.0.1", 1)):
+        raise error

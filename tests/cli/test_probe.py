@@ -85,6 +85,7 @@ def test_a_file_that_leads_to_no_node_is_refused(tmp_path: Path, lines: str, err
         (b"$9\r\nshort", 2, "Connection closed by server."),
         (b"HTTP/1.1 400\r\n", 2, "sent a reply of another form"),
         (b"$99999999999\r\n", 2, "sent a reply of another form"),
+        (b"-ERR AUTH <password> called without any password configured\r\n", 2, "has no password, but one was given"),
         (b"-NOAUTH Authentication required.\r\n", 2, "refused the password: Authentication required. Give it with -a"),
         (b"-LOADING \x1b[2J\r\n", 2, ": \\x1b[2J\n"),
         (b"$3\r\na:b\r\n", 1, "is no node of respkv"),
