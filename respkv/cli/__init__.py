@@ -8,7 +8,7 @@
 `status_summary`    has its lines about the margin, memory, indexes and the archive
 `status_shards`     has its table and warnings about the shards of database 0
 `status_warnings`   has its warnings and notes
-`link_warnings`     has those about an unfinished change of the secret, of TLS or of certificates
+`link_warnings`     has those about an unfinished change of the password, the secret, TLS or certificates
 `machine_warnings`  has those about copies that share a machine
 `ready`             declares the command that says whether clients should be sent to a node
 `probe`             runs that command, without libraries

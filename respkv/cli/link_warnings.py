@@ -1,4 +1,4 @@
-"""The warnings of `respkv status` about a change of the secret, of TLS or of certificates that is not finished."""
+"""The warnings of `respkv status` about an unfinished change of the password, the secret, TLS or certificates."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ TEXTS = {
     "tls": "links without TLS are still accepted by {}",
     "renewal": "some links of {} cannot be renewed with the present certificates or secret, and would not come back "
     "after a restart: the log says why",
+    "rewrite": "the password, the cluster secret or tls-cluster was changed on {} without CONFIG REWRITE: "
+    "run that, or a restart brings back what the file says",
 }
 LAST_STEPS = {
     "secret": "once all nodes have the new one, remove cluster-secret-previous",
@@ -23,9 +25,21 @@ def link_warnings(status: Status) -> list[Text]:
     """The last step is not advised while a node is down. CONFIG SET would accept it, and a cut might never heal."""
     down = ", ".join(node.name for node in status.nodes if node.state == "down" and not node.has_left)
     wait = f"keep it so while nodes are down, because they may need it to return: {down}"
-    lines = []
+    lines = _open_nodes(status)
     for word, text in TEXTS.items():
         if names := [node.name for node in status.nodes if word in node.unfinished.split(",")]:
             advice = f": {wait if down else LAST_STEPS[word]}" if word in LAST_STEPS else ""
             lines.append(warning(text.format(", ".join(names)) + advice))
     return lines
+
+
+def _open_nodes(status: Status) -> list[Text]:
+    """Warn if only some nodes have `requirepass`. Any one without it gives access to all data."""
+    # A node that has published no memory is starting, or has an earlier release. Its password is unknown.
+    known = [node for node in status.nodes if node.state == "up" and node.memory and not node.has_left]
+    guarded = [node.name for node in known if "password" in node.unfinished.split(",")]
+    others = [node.name for node in known if node.name not in guarded]
+    if not (guarded and others):
+        return []
+    said = f"clients need no password on {', '.join(others)}, although {guarded[0]} has one"
+    return [warning(f"{said}: set requirepass on each node")]

@@ -107,6 +107,9 @@ MEMORY_EXCEEDED = "memory_exceeded"
 UNFINISHED = "unfinished"
 """WORD,WORD,...: the changes of its links that wait for another step: `secret`, `tls` and `renewal`. Missing as long as
 there never was one."""
+PROTECTION = "protection"
+"""WORD,WORD: `password` if only its own `requirepass` protects it, and `rewrite` if a changed password, secret or
+`tls-cluster` is not in its file. Missing as long as neither was true."""
 LOWEST_W = "lowest_w"
 """NOW,SEEN: the lowest W that is in force on it, and the lowest that it has seen (see `repair.lowest_quorums`)."""
 DEAD_KEYS = "dead_keys"

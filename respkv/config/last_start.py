@@ -9,7 +9,8 @@ an edit, it could undo a later change in the cluster. What the file said at the 
 because an option may hide the rewritten line, and a container may get its original file back.
 Rule 4: Lines that are lost all together, such as those of a whole file, are not an edit (see `_missing_from`). They are
 remembered until they are back, so that their return is not an edit either.
-Rule 5: A `requirepass` whose line is gone stays in force. Only an empty password opens the node.
+Rule 5: A `requirepass` whose line is gone stays in force, and so does one of CONFIG SET that never had a line. Only an
+empty password opens the node.
 """
 
 from __future__ import annotations
@@ -60,6 +61,8 @@ class LastStart(msgspec.Struct):
     users: dict[str, str] = {}
     rewritten: dict[str, str] = {}
     """All watched directives at the last CONFIG REWRITE after that start."""
+    set_password: str = ""
+    """The digest of a `requirepass` that CONFIG SET has set, and that is in no file."""
     saved_users: dict[str, str] | None = None
     """The users at the last ACL SAVE or ACL LOAD after that start."""
     sources: dict[str, list[str]] = {}
@@ -109,6 +112,12 @@ class LastStart(msgspec.Struct):
         former, self.rewritten = self.rewritten, self._without_password(watched_in(settings))
         if is_password_kept:
             copy_line(PASSWORD, source=former, target=self.rewritten)
+        else:
+            self.set_password = ""
+
+    def note_password(self, password: str) -> None:
+        """Record a CONFIG SET of `requirepass`."""
+        self.set_password = password and self._without_password({PASSWORD: password})[PASSWORD]
 
     def note_saved_users(self, users: Mapping[str, bytes]) -> None:
         self.saved_users = self._digests(users)
@@ -137,7 +146,7 @@ class LastStart(msgspec.Struct):
 
     def kept_password(self, now: LastStart) -> str:
         """Return the digest of the `requirepass` that stays in force without a line (rule 5), or an empty string."""
-        digest = self.rewritten.get(PASSWORD, self.directives.get(PASSWORD, ""))
+        digest = self.set_password or self.rewritten.get(PASSWORD, self.directives.get(PASSWORD, ""))
         return "" if PASSWORD in now.directives or digest == self._digest(b"") else digest
 
     def follow(self, last: LastStart, *, keeps_password: bool) -> None:
@@ -158,6 +167,7 @@ class LastStart(msgspec.Struct):
         if last.saved_users is not None and (not self.users or any(line.startswith(USER) for line in missing)):
             self.saved_users = last.saved_users | self.users
         if keeps_password:
+            self.set_password = last.set_password
             copy_line(PASSWORD, source=last.directives, target=self.directives)
             copy_line(PASSWORD, source=last.rewritten, target=self.rewritten)
         if CHANNELS in missing:

@@ -581,6 +581,8 @@ class Users:
         self._by_name = {DEFAULT: DEFAULT_USER}
         self._requirepass = b""
         """The hash of the password in the configuration, or empty."""
+        self.shares_password = False
+        """Whether the default user has passwords in the cluster, which take precedence over `requirepass`."""
         self.default = DEFAULT_USER
         self.configured: Mapping[str, bytes] = {}
         """The rules in the configuration of this node. They count until it knows the users of its cluster."""
@@ -600,6 +602,7 @@ class Users:
             name.encode(): read_user(name.encode(), text) for name, text in rules.items()
         }
         self._requirepass = hash_of(requirepass.encode("utf-8", "surrogateescape")) if requirepass else b""
+        self.shares_password = by_name[DEFAULT].needs_password
         would_be_open = by_name[DEFAULT].is_on and not by_name[DEFAULT].needs_password
         self.relies_on_password = would_be_open and bool(requirepass or self.kept_password)
         if requirepass and not by_name[DEFAULT].needs_password:
@@ -611,13 +614,15 @@ class Users:
         self._by_name, self.is_open = by_name, default.is_on and not default.needs_password
         return has_changed
 
-    def rules_for_all(self, user: User) -> bytes:
+    def rules_for_all(self, user: User, *, names_password: bool) -> bytes:
         """Return the rules of a user for the whole cluster.
 
-        The password of this node's configuration is not one of them.
+        The password of this node's configuration is not one of them, unless a command `names_password` explicitly,
+        or the cluster has it already. Dropping it then would open the nodes that have no `requirepass`.
         """
         has_only_kept = user.kept_password is not None and not user.passwords
-        if user.name == DEFAULT and (user.passwords == {self._requirepass: None} or has_only_kept):
+        has_only_own = user.passwords == {self._requirepass: None} and not (names_password or self.shares_password)
+        if user.name == DEFAULT and (has_only_own or has_only_kept):
             user = replace(user, needs_password=False, passwords={})
         return user.rules()
 

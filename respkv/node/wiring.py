@@ -21,6 +21,7 @@ from respkv.cluster.upgrades import Upgrades
 from respkv.commands.cluster.masters import MasterSwitches
 from respkv.commands.legacy.fields import publish_ring_hash
 from respkv.commands.server.basic import SYNC, SYNCED
+from respkv.commands.server.requirepass import publish_protection
 from respkv.commands.shared.ports import hears_of
 from respkv.config.last_start import PASSWORD
 from respkv.config.memory import hints_memory_bytes_max
@@ -787,6 +788,7 @@ class Wiring:
         if self.scripts.use_libraries(libraries):
             self.operations.start(self._texts.fetch([*libraries.values()]))
         follow_users(self.context)
+        publish_protection(self.context)
         if risen := self.flush.raise_flush_stamps(flush_stamps_in(cluster.config)):
             self._out.purge_below = (self._out.purge_below or {}) | risen
         self.indexing.follow_config()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import socket
 import ssl
+import time
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -46,6 +47,15 @@ class Contexts(NamedTuple):
     def first_to_expire(self, role: str) -> x509.Certificate | None:
         return min(self.loaded.get(role, ()), default=None)
 
+    def expired(self, wall_ms: int) -> dict[str, x509.Certificate]:
+        """Return the node's own certificates that have expired, by their directives."""
+        return {
+            directive: certificate
+            for role, directive in (("server", "tls-cert-file"), ("client", "tls-client-cert-file"))
+            for certificate in self.loaded.get(role, ())
+            if certificate.expires_at * 1000 < wall_ms
+        }
+
 
 class Certificates:
     """The certificates in force.
@@ -55,27 +65,49 @@ class Certificates:
 
     def __init__(self, settings: Settings) -> None:
         """Raise ConfigurationError if a file cannot be used."""
-        self.contexts = self.read(settings)
+        self.contexts = _contexts(settings)
 
-    def read(self, settings: Settings) -> Contexts:
-        """Read all files. Raises ConfigurationError."""
-        return Contexts(
-            clients=_context(settings, ssl.PROTOCOL_TLS_SERVER, VERIFY_MODES[settings.tls_auth_clients]),
-            nodes=_context(settings, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_REQUIRED),
-            links=_context(settings, ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED),
-            loaded=_describe_files(settings),
-        )
+    def read(self, settings: Settings, *, wall_ms: int) -> Contexts:
+        """Read all files again. Raises ConfigurationError, also for an expired certificate that is not in force yet."""
+        contexts, in_force = _contexts(settings), self.contexts.expired(wall_ms)
+        for directive, certificate in contexts.expired(wall_ms).items():
+            if in_force.get(directive) != certificate:
+                raise ConfigurationError(_expiry_text(settings, directive, certificate))
+        return contexts
+
+
+def _wall_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+def _expiry_text(settings: Settings, directive: str, certificate: x509.Certificate) -> str:
+    moment = time.strftime("%Y-%m-%d at %H:%M UTC", time.gmtime(certificate.expires_at))
+    return f"{directive} {settings.show(directive)} has expired on {moment}"
+
+
+def _contexts(settings: Settings) -> Contexts:
+    return Contexts(
+        clients=_context(settings, ssl.PROTOCOL_TLS_SERVER, VERIFY_MODES[settings.tls_auth_clients]),
+        nodes=_context(settings, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_REQUIRED),
+        links=_context(settings, ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED),
+        loaded=_describe_files(settings),
+    )
 
 
 async def reload_certificates(certificates: Certificates, settings: Settings, log: Callable[[str, str], None]) -> None:
-    """Read the files again every `tls-auto-reload-interval`, which CONFIG SET may change."""
+    """Read the files again every `tls-auto-reload-interval`, which CONFIG SET may change. Warn of expired ones."""
     read_at = trio.current_time()
+    reported: dict[str, x509.Certificate] = {}
     while True:
+        if (expired := certificates.contexts.expired(_wall_ms())) != reported:
+            reported = expired
+            for directive, certificate in expired.items():
+                log("warning", f"{_expiry_text(settings, directive, certificate)}: clients and nodes refuse it")
         await trio.sleep(RELOAD_CHECK_S)
         if 0 < settings.tls_auto_reload_interval <= trio.current_time() - read_at:
             read_at = trio.current_time()
             try:
-                certificates.contexts = certificates.read(settings)
+                certificates.contexts = certificates.read(settings, wall_ms=_wall_ms())
             except ConfigurationError as error:
                 log("warning", f"keeping the certificates in force: {error}")
 

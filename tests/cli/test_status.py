@@ -7,7 +7,7 @@ from respkv.cli.output import print_parts
 from respkv.cli.status import exit_code, headline, table
 from respkv.cli.status_warnings import release_notes, warnings
 from respkv.cluster.advice import IF_GONE
-from respkv.commands.cluster.reports import Cluster, Node, Status
+from respkv.commands.cluster.reports import Cluster, Memory, Node, Status
 
 REPLY = b"""{"cluster": {"n":3,"r":2,"w":2,"sloppy":"yes","epoch":1,"agreed":"2/2","short_ratio":0.75}, "nodes":[
 {"id":"a1","name":"n1","host":"127.0.0.1","port":7001,"cluster_port":17001,"state":"up","owns_ratio":0.5,"keys":12345,"bytes":1300000000,
@@ -239,3 +239,19 @@ def test_the_last_step_of_a_change_is_not_advised_while_it_could_lock_a_node_out
     assert step in advice("down", "left")
     assert step not in advice("down")
     assert advice("down").endswith("by n0: keep it so while nodes are down, because they may need it to return: n2")
+
+
+def test_nodes_without_the_password_of_the_others_are_named() -> None:
+    def said(*words: str | None) -> str:
+        """None stands for a node that has published nothing yet, or has an earlier release."""
+        status, replace = status_of(*["up"] * len(words)), msgspec.structs.replace
+        memory = Memory(used_bytes=0, used_bytes_max=0, process_bytes=1, process_bytes_max=0)
+        nodes = [
+            node if word is None else replace(node, unfinished=word, memory=memory)
+            for node, word in zip(status.nodes, words, strict=True)
+        ]
+        return " ".join(line.plain for line in warnings(replace(status, nodes=nodes)))
+
+    assert "clients need no password on n1, n2, although n0 has one" in said("password", "", "tls")
+    assert "password" not in said("password", "password", None) + said("", "", "")
+    assert "on n1 without CONFIG REWRITE" in said("", "rewrite")

@@ -1,8 +1,10 @@
 from __future__ import annotations
 
+import json
 import re
 from pathlib import Path
 
+from respkv.config.last_start import LastStart
 from respkv.node.clients.command_stats import report_bug
 from respkv.server.config_file import ConfigFile
 from tests.support.harness import Connection, World
@@ -82,3 +84,34 @@ def test_an_internal_error_is_logged_without_its_message_if_user_data_is_hidden(
     context = World(1, hide_user_data_from_log="yes").processes[0].node.context
     report_bug(context.statistics, context.turn, KeyError(b"private"))
     assert context.turn.events[-1] == ("warning", "internal error: KeyError")
+
+
+def unfinished(world: World, client: Connection) -> list[str]:
+    world.run(2.5)
+    return sorted(node["unfinished"] for node in json.loads(client("RESPKV", "STATUS"))["nodes"])
+
+
+def test_a_password_that_is_not_in_the_file_is_remembered_and_reported(tmp_path: Path) -> None:
+    world = World(2)
+    context, client = world.processes[0].node.context, world.connect()
+    (tmp_path / "respkv.conf").write_text("port 7001\n")
+    context.facts["config"] = ConfigFile(str(tmp_path / "respkv.conf"))
+    client("CONFIG", "SET", "requirepass", "secret")
+    assert context.last_start.kept_password(LastStart())
+    assert unfinished(world, client) == ["", "password,rewrite"]
+    client("CONFIG", "SET", "requirepass", "")
+    assert not context.last_start.kept_password(LastStart())
+    assert unfinished(world, client) == ["", ""]
+    client("CONFIG", "SET", "requirepass", "secret")
+    client("CONFIG", "REWRITE")
+    assert unfinished(world, client) == ["", "password"]
+
+
+def test_acl_load_gives_all_nodes_a_password_that_is_the_requirepass_of_one(tmp_path: Path) -> None:
+    world = World(2)
+    client = world.connect()
+    (tmp_path / "users.acl").write_text("user default on >secret ~* &* +@all\n")
+    world.processes[0].node.context.facts["aclfile"] = ConfigFile(str(tmp_path / "users.acl"))
+    client("CONFIG", "SET", "requirepass", "secret")
+    assert client("ACL", "LOAD") == b"OK"
+    assert world.connect(1).ask("PING").startswith(b"-NOAUTH")

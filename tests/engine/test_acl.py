@@ -202,6 +202,18 @@ CONVERSATIONS = {
         2 ACL SETUSER default nopass | RESET | PING -> OK RESET PONG
         0 RESET | PING | AUTH older -> RESET -NOAUTH ... OK
     """,
+    "a password of the default user reaches all nodes, also if it is the requirepass of one": """
+        0 CONFIG SET requirepass same | ACL SETUSER default >same -> OK OK
+        1 RESET | PING | AUTH same -> RESET -NOAUTH ... OK
+        0 ACL SETUSER default -debug -> OK
+        2 RESET | PING | AUTH same -> RESET -NOAUTH ... OK
+    """,
+    "a new requirepass replaces the passwords that the default user has in the cluster": """
+        0 ACL SETUSER default >leaked -debug | CONFIG SET requirepass new -> OK OK
+        0 AUTH leaked | AUTH new -> -WRONGPASS ... OK
+        1 AUTH leaked | AUTH new | DEBUG SLEEP 0 -> -WRONGPASS ... OK -NOPERM ...
+        0 CONFIG SET requirepass "" | RESET | PING -> OK RESET -NOAUTH ...
+    """,
 }
 
 

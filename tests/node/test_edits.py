@@ -362,6 +362,17 @@ def test_a_requirepass_that_config_rewrite_has_written_is_kept_too():
         assert directory.passwords("default", "secret any") == ["secret"]
 
 
+def test_a_requirepass_that_only_config_set_has_set_is_kept_unless_the_file_has_one():
+    directory = Directory("port 7001")
+    directory.remember(lambda last: last.note_password("secret"))
+    for _ in range(2):
+        assert "keeps its former password" in directory.start("port 7001")
+        assert directory.passwords("default", "secret any") == ["secret"]
+    directory.start("requirepass other")
+    directory.start("port 7001")
+    assert directory.passwords("default", "secret other") == ["other"]
+
+
 # --- Edits of several nodes.
 
 

@@ -7,13 +7,16 @@ import os
 import ssl
 import subprocess
 import sys
+import time
 
 import pytest
+import trio
+import trio.testing
 
 from respkv.config.checks import combination_problems
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
-from respkv.server.tls import Certificates, Contexts
+from respkv.server.tls import Certificates, Contexts, reload_certificates
 from tests.support.certificates import Authority
 from tools.cluster.harness import HOST, ROOT
 
@@ -132,3 +135,33 @@ for context in Certificates(settings).contexts[:3]:
     environment = {**os.environ, "OPENSSL_CONF": str(file)}
     shown = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, env=environment, text=True, timeout=120)
     assert shown.split() == ["TLS_AES_256_GCM_SHA384"] * 3
+
+
+@pytest.mark.parametrize("prefix", ["", "client_"])
+def test_an_expired_certificate_replaces_no_other(authority: Authority, prefix: str) -> None:
+    def settings_with(name: str) -> Settings:
+        files = {
+            f"{prefix}cert_file": authority.path(f"{name}.crt"),
+            f"{prefix}key_file": authority.path(f"{name}.key"),
+        }
+        settings = Settings()
+        settings.update(directives(authority, **files))
+        return settings
+
+    authority.issue("expired", days=-1)
+    now = time.time_ns() // 1_000_000
+    good, expired = Certificates(settings_with("node")), Certificates(settings_with("expired"))
+    with pytest.raises(ConfigurationError, match=r"cert-file .*expired\.crt has expired on 20"):
+        good.read(settings_with("expired"), wall_ms=now)
+    assert (len(good.contexts.expired(now)), len(expired.contexts.expired(now))) == (0, 1)
+    assert expired.read(settings_with("expired"), wall_ms=now).expired(now), "other directives can still be changed"
+
+    async def logged() -> list[str]:
+        lines: list[str] = []
+        with trio.move_on_after(5):
+            await reload_certificates(expired, settings_with("expired"), lambda _, text: lines.append(text))
+        return lines
+
+    (line,) = trio.run(logged, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert "expired.crt has expired" in line
+    assert not expired.read(settings_with("node"), wall_ms=now).expired(now)

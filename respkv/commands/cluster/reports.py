@@ -161,7 +161,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     memory_exceeded: bool = False
     """Whether its process takes more memory than follows from `maxmemory`."""
     unfinished: str = ""
-    """The changes of its links that wait for another step, with commas between: `secret`, `tls` and `renewal`."""
+    """The changes that may wait for another step, with commas between. See `published.UNFINISHED` and `PROTECTION`."""
     dead_keys: int = 0
     """How many tombstones and expired collections it keeps while it cannot reap."""
     disk_left_s: int | None = None

@@ -45,13 +45,16 @@ LOG_SHOWN: Final = 10
 container("ACL", since="6.0.0", secrets=lambda _: slice(2, None))
 
 
-def _change(request: Request, changed: Mapping[str, User | None]) -> Steps:
+def _change(request: Request, changed: Mapping[str, User | None], *, names_password: bool = False) -> Steps:
     """Change users on all nodes. None deletes one."""
     client, context = request.connection, request.context
     if changed.get(client.user.name.decode(), client.user) is None:
         # The caller still gets its reply.
         client.begin_closing()
-    rules = {name: b"" if user is None else context.users.rules_for_all(user) for name, user in changed.items()}
+    rules = {
+        name: b"" if user is None else context.users.rules_for_all(user, names_password=names_password)
+        for name, user in changed.items()
+    }
     return (yield from context.cluster.change_users(rules, cause=f"ACL {request.words[1].decode().upper()}"))
 
 
@@ -75,7 +78,8 @@ def acl_setuser(request: Request) -> Steps:
     if request.context.users.get(name) != before:
         # Another command has changed the user during the switch.
         return (yield from acl_setuser(request))
-    return (yield from _change(request, {text: user}))
+    names_password = any(rule.startswith((b">", b"#")) for rule in rules)
+    return (yield from _change(request, {text: user}, names_password=names_password))
 
 
 @command("ACL|DELUSER username ...", flags=_ADMIN, since="6.0.0")
@@ -236,7 +240,7 @@ def acl_load(request: Request) -> Steps:
     }
     if DEFAULT.decode() not in users and DEFAULT.decode() in users_in(context.cluster.config):
         context.turn.events.append(("warning", "user default keeps its rules, because the ACL file has no line for it"))
-    reply = yield from _change(request, {**former, **users})
+    reply = yield from _change(request, {**former, **users}, names_password=True)
     _note_file(context, users.values())
     return reply
 

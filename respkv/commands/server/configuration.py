@@ -7,6 +7,7 @@ from dataclasses import fields
 from typing import Any
 
 from respkv.commands.legacy.fields import note_ignored
+from respkv.commands.server.requirepass import follow_password, protection_of, publish_protection
 from respkv.config import changes
 from respkv.config.changes import Staged
 from respkv.config.conf_file import rewrite
@@ -17,7 +18,6 @@ from respkv.config.redis_directives import WITHOUT_EFFECT, WITHOUT_MEANING
 from respkv.config.shared_config import features_lacking
 from respkv.coordinator.refusals import in_part
 from respkv.coordinator.request_stats import CoordinatorStatistics
-from respkv.engine.acl import follow_users
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container
 from respkv.engine.spec import CommandStatistics
@@ -89,6 +89,8 @@ def config_set(request: Request) -> Steps:
     former = context.cluster.ring
     if (reply := (yield from _change_consistency(context, staged.node))) != OK:
         return reply
+    if context.facts.get("config"):
+        context.facts.setdefault("saved_protection", protection_of(context.settings))
     try:
         reply = yield from context.cluster.change(staged)
     except ClientError as error:
@@ -98,14 +100,13 @@ def config_set(request: Request) -> Steps:
         return in_part(error.reply())
     if reply == OK:
         context.changed_directives.update(staged.cluster, staged.node)
-        if PASSWORD in staged.node and context.users.kept_password:
-            context.users.kept_password = None
-            follow_users(context)
         context.turn.events += [("warning", text) for text in staged.warnings]
         note_ignored(context, staged.node)
         note_without_meaning(context, staged.node)
         if contexts is not None:
             context.facts["certificates"].contexts = contexts
+        if PASSWORD in staged.node:
+            reply = yield from follow_password(context, context.settings.requirepass)
     return reply
 
 
@@ -171,7 +172,7 @@ def _read_certificates(context: Context, staged: Staged) -> Any:
     trial = context.settings.copy()
     trial.update(staged.node)
     try:
-        return context.facts["certificates"].read(trial)
+        return context.facts["certificates"].read(trial, wall_ms=context.turn.wall_ms)
     except ConfigurationError as error:
         raise changes.refusal(changed[0], str(error)) from None
 
@@ -187,6 +188,8 @@ def config_rewrite(request: Request) -> bytes:
         file.replace(rewrite(file.read(), context.settings, overridden=frozenset(context.changed_directives)))
     except OSError as error:
         raise ClientError(f"Rewriting config file: {error.strerror}") from None
+    context.facts.pop("saved_protection", None)
+    publish_protection(context)
     context.last_start.note_rewrite(context.settings, is_password_kept=context.users.kept_password is not None)
     context.save_file(LAST_START_FILE, context.last_start.encode())
     context.turn.events.append(("notice", "CONFIG REWRITE executed with success"))
