@@ -230,7 +230,7 @@ def test_maxmemory_follows_from_the_limit(memory, limit_mb, cache_mb, megabytes)
 @pytest.mark.slow
 @needs_helm
 def test_the_process_of_the_archive_gets_room_beside_the_node():
-    """It takes up to 70 MB, which is more than the spare tenth of a small limit."""
+    """It takes about 70 MB, which is more than the spare tenth of a small limit."""
     archive = {"archive": {"url": "s3://backups/shop"}}
     assert " maxmemory 138mb\n" in render(archive | {"resources": {"limits": {"memory": "512Mi"}}})
     assert " maxmemory 1024mb\n" in render(archive)
