@@ -82,7 +82,9 @@ def why_not_ready(fields: Mapping[str, str]) -> str:
         return f"region {fields['respkv_region']} has no copy of the data: it is still being added, or has left"
     # A node in the majority stays ready even if some slots lack a quorum. No other node could serve these, and without
     # any ready node, clients would lose all other keys as well.
-    if served == slots or (served and 2 * counting > members):
+    # Few shards can all lose their majority at once, while the other databases go on.
+    has_shards = fields.get("respkv_shards", "0") != "0"
+    if served == slots or ((served or has_shards) and 2 * counting > members):
         return ""
     unit = fields.get("unit", "slots")
     return f"{slots - served} of {slots} {unit} have no quorum, and {counting} of {members} nodes count"

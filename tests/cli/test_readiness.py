@@ -74,3 +74,10 @@ def test_only_the_own_region_decides_whether_a_node_is_ready(near, in_all, is_re
     fields |= {"respkv_nodes_counting": in_all, "respkv_rebuilding": 0}
     fields |= {"respkv_near_nodes": 5, "respkv_near_nodes_counting": near}
     assert (why_not_ready({name: str(value) for name, value in fields.items()}) == "") == is_ready
+
+
+@pytest.mark.parametrize(("counting", "is_ready"), [(4, True), (3, False)])
+def test_the_majority_of_nodes_stays_ready_although_all_shards_lack_theirs(*, counting: int, is_ready: bool) -> None:
+    fields = {"cluster_known_nodes": "6", "cluster_slots_assigned": "16384", "cluster_slots_ok": "0"}
+    fields |= {"respkv_nodes_counting": str(counting), "respkv_rebuilding": "0", "respkv_shards": "1"}
+    assert (not why_not_ready(fields)) == is_ready
