@@ -247,7 +247,10 @@ class RouteTable:
         if not usable.issuperset(ring.holders):
             spares = usable.intersection([member.node for member in ring.members if member.weight])
             for number, placement in enumerate(placements):
-                if not usable.issuperset(placement.stored):
+                if ring.shards and number < ring.size and number % ring.shard_width:
+                    # All partitions of a shard have the route and the leader of its first one.
+                    preferences[number] = preferences[number - 1]
+                elif not usable.issuperset(placement.stored):
                     others = spares.difference(placement.counting)
                     partition = ring.layout.partitions_of_set(number).start
                     preferences[number] = ring.preference_list(partition) if len(others) > 1 else tuple(others)
