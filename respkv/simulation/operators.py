@@ -18,6 +18,9 @@ COPY_AGE_S: Final = (0.3, REST_S / 2)
 """The age of a copy when it is put back. The load is too short for much older copies, so scenes cover those that are
 older than a pass of the reaper."""
 SNAPSHOT_RATIO: Final = 0.5
+LOOK_S: Final = 0.1
+MOVING_S: Final = 1.5
+"""About how long partitions move."""
 
 
 class Operator(Programs):
@@ -27,21 +30,38 @@ class Operator(Programs):
         return [self._use_copies()] if Feature.COPIES in self.world.scenario.features else []
 
     def _use_copies(self) -> Program:
+        rng, pause_s = self.rng, self.pause(2 * ACTIONS)
+        if self.world.scenario.moves or self.world.scenario.factors:
+            yield from self._wait_for_move()
+            pause_s = rng.uniform(0.0, MOVING_S)
+        while (yield pause_s) is None and not self.is_over:
+            yield from self._use_copy()
+            pause_s = self.pause(2 * ACTIONS)
+
+    def _wait_for_move(self) -> Program:
+        """Wait until partitions move, for at most half of the load. An earlier copy would delay the move."""
+        world = self.world
+        latest = self.end - world.scenario.load_s / 2
+        while world.schedule.now < latest and not any(node.cluster.ring.stage for _, node in world.nodes()):
+            yield LOOK_S
+
+    def _use_copy(self) -> Program:
         rng = self.rng
-        while (yield self.pause(2 * ACTIONS)) is None and not self.is_over:
-            exposed, kind = self.exposed(), rng.random()
-            if not exposed or any(node.rebuild.lacks_data for _, node in self.world.nodes()):
-                continue
-            if self._has_dead_replica():
-                continue
-            if kind < 0.5 and self.world.scenario.nodes > 1:
-                yield from self._go_back(rng.choice(exposed))
-            else:
-                yield [self._move(process) for process in (exposed if kind < 0.8 else [rng.choice(exposed)])]
-            yield self.pause(ACTIONS)
+        exposed, kind = self.exposed(), rng.random()
+        if not exposed or any(node.rebuild.lacks_data for _, node in self.world.nodes()) or self._has_dead_replica():
+            return
+        if kind < 0.5 and self.world.scenario.nodes > 1:
+            yield from self._go_back(rng.choice(exposed))
+        else:
+            yield [self._move(process) for process in (exposed if kind < 0.8 else [rng.choice(exposed)])]
+        yield self.pause(ACTIONS)
 
     def _has_dead_replica(self) -> bool:
-        """Return whether a machine that died for ever is not replaced yet. A copy would be a second lost vote."""
+        """Return whether a machine that died for ever is not replaced yet.
+
+        No copy is used meanwhile. Its node would not vote before all members have answered or a majority has counted
+        it, so with three voters neither the ring nor a linearizable database could go on without `respkv recover`.
+        """
         dead = {process.me for process in self.world.processes if process.is_lost}
         return any(dead & node.cluster.ring.holders for _, node in self.world.nodes())
 
