@@ -97,7 +97,7 @@ def granted_before_the_sync() -> list[Patch]:
             grant(self, source, question, reply, **named)
             return
         grant(self, source, question, lambda _: None, **named)
-        reply(Answer(Verdict.GRANTED, proposal=self.proposal(question.database)))
+        reply(Answer(Verdict.GRANTED, proposal=self.proposal(question.group)))
 
     return [(Acceptor, "grant", at_once)]
 
@@ -164,7 +164,7 @@ def ballot_kept_after_a_timeout() -> list[Patch]:
     try_again = _Leadership._try_again
 
     def go_on(self: _Leadership, batch: CommandBatch, **named: Any) -> Any:
-        proposal = self._local.acceptor.proposal(self._database)
+        proposal = self._local.acceptor.proposal(self._group)
         if batch.jobs or ballot_of(proposal) != self.proposer.ballot:
             yield from try_again(self, batch, **named)
         else:
