@@ -35,8 +35,9 @@ def delete_with_a_late_proposal(scene: BallotScene) -> Trap:
     return late
 
 
-def test_a_tombstone_stays_while_a_proposal_carries_the_deleted_value() -> None:
-    scene = BallotScene(directives=GRACE)
+@pytest.mark.parametrize("shards", [0, pytest.param(4, marks=pytest.mark.slow)])
+def test_a_tombstone_stays_while_a_proposal_carries_the_deleted_value(shards: int) -> None:
+    scene = BallotScene(shards=shards, directives=GRACE)
     a, b, c = scene.replicas
     assert [scene.call(a, "SET k v"), scene.call(a, "DEL k")] == [OK, 1]
     scene.follow(b, a)  # No node sees itself as the leader.
@@ -50,8 +51,9 @@ def test_a_tombstone_stays_while_a_proposal_carries_the_deleted_value() -> None:
 
 
 @pytest.mark.slow
-def test_a_tombstone_stays_while_a_replica_would_follow_a_former_leader() -> None:
-    scene = BallotScene(directives=GRACE)
+@pytest.mark.parametrize("shards", [0, 4])
+def test_a_tombstone_stays_while_a_replica_would_follow_a_former_leader(shards: int) -> None:
+    scene = BallotScene(shards=shards, directives=GRACE)
     a, b, c = scene.replicas
     assert scene.call(a, "GET k") is None
     unheard = scene.trap(lambda message: message.target == c and message.rpc == "ballot")
@@ -196,9 +198,10 @@ def test_a_moving_database_needs_a_majority_of_its_next_replicas() -> None:
 
 
 @pytest.mark.slow
-def test_a_write_that_is_only_in_a_proposal_moves_with_the_keys() -> None:
+@pytest.mark.parametrize("shards", [0, 4])
+def test_a_write_that_is_only_in_a_proposal_moves_with_the_keys(shards: int) -> None:
     """Its leader dies, and no other one takes over before the database has moved."""
-    scene = BallotScene(nodes=6, newcomers=3)
+    scene = BallotScene(shards=shards, nodes=6, newcomers=3)
     a, b, c = scene.replicas
     assert scene.call(a, "SET k v") == OK
     canvass = scene.trap(lambda message: message.asks(Kind.CANVASS))

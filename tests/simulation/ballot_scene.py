@@ -13,7 +13,7 @@ import msgspec
 
 from respkv.consensus.ballots import Kind, writes_in
 from respkv.consensus.messages import BALLOT
-from respkv.databases import linearizable_prefix
+from respkv.databases import SHARDED, linearizable_prefix, shown
 from respkv.node import turns
 from respkv.simulation.clients import Reader
 from respkv.simulation.copies import held_record
@@ -40,11 +40,15 @@ class Message:
     def rpc(self) -> str:
         return msgspec.msgpack.decode(self.body)[0].decode() if self.kind == frames.REQUEST else ""
 
+    @property
+    def group(self) -> int:
+        return self._question().group
+
     def asks(self, *kinds: Kind) -> bool:
         return self.rpc == BALLOT.name and self._question().kind in kinds
 
     def proposes(self, key: str) -> bool:
-        return self.asks(Kind.PROPOSE) and PREFIX + key.encode() in writes_in(self._question().record).proposed[::2]
+        return self.asks(Kind.PROPOSE) and key.encode() in map(shown, writes_in(self._question().record).proposed[::2])
 
     def packed(self) -> bytes:
         return frames.pack_message(self.kind, self.sequence, self.body)
@@ -80,11 +84,21 @@ class Trap:
 class BallotScene(Scene):
     """A cluster whose database 2 is linearizable. `replicas` are its replicas, of which the first one leads."""
 
-    def __init__(self, count: int = 3, *, directives: dict[str, str] | None = None, **scenario) -> None:
-        """`count` is the number of replicas, and by default also that of nodes."""
+    def __init__(
+        self, count: int = 3, *, shards: int = 0, directives: dict[str, str] | None = None, **scenario
+    ) -> None:
+        """`count` is the number of replicas, and by default also that of nodes.
+
+        With `shards`, the scene is about the shard of the key `k` in database 0 instead.
+        """
         directives = DIRECTIVES | {"replication-factor": str(count)} | (directives or {})
+        if shards:
+            directives |= {"db2-consistency": "available", "db0-consistency": "linearizable", "db0-shards": str(shards)}
         super().__init__(directives=directives, **{"nodes": count} | scenario)
-        self.replicas = [process.index for process in self.world.primaries(PREFIX)]
+        self._database, self._prefix = (0, SHARDED) if shards else (DATABASE, PREFIX)
+        self.replicas = [process.index for process in self.world.primaries(self._prefix + b"k")]
+        ring = self.node(0).cluster.ring
+        self.group = ring.group_of(ring.layout.partition(self._prefix + b"k"))
         self._side: set[int] | None = None
         self._traps: list[Trap] = []
         self._headers: dict[int, bytes] = {}
@@ -94,7 +108,7 @@ class BallotScene(Scene):
 
     def begin(self, index: int, *lines: str) -> Reader:
         """Send commands to the database without waiting."""
-        return self.send(index, f"SELECT {DATABASE}", *lines)
+        return self.send(index, f"SELECT {self._database}", *lines)
 
     def end(self, reader: Reader) -> list[object]:
         """Wait for the replies to `begin`. An error is returned as its first word."""
@@ -117,7 +131,7 @@ class BallotScene(Scene):
     def follow(self, leader: int, *nodes: int) -> None:
         """Let nodes see one as the leader, until their view of the members changes."""
         for node in map(self.node, nodes):
-            for partition in node.store.layout.together(DATABASE):
+            for partition in node.cluster.ring.deciding[self.group]:
                 node.local.table.first_live[partition] = self.process(leader).me
 
     def lead(self, leader: int, *followers: int) -> None:
@@ -141,7 +155,7 @@ class BallotScene(Scene):
 
     def repair(self, key: str, *, source: int, target: int) -> None:
         """Send one record to another replica, as read repair does."""
-        self.repair_stored(PREFIX + key.encode(), source=source, target=target)
+        self.repair_stored(self._prefix + key.encode(), source=source, target=target)
 
     def repair_stored(self, key: bytes, *, source: int, target: int) -> None:
         """Like `repair`, for a key as the store names it, such as that of the proposal."""
@@ -164,7 +178,7 @@ class BallotScene(Scene):
     # --- Stores.
 
     def held(self, index: int, key: str) -> bytes:
-        return held_record(self.process(index), PREFIX + key.encode())
+        return held_record(self.process(index), self._prefix + key.encode())
 
     def lose_power(self, index: int) -> None:
         """Restart a node without any of the log that it has not synced."""

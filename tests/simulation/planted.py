@@ -66,6 +66,8 @@ from tests.simulation import (
 from tests.simulation import test_direct_rows as direct
 from tests.simulation import test_rare_ring_changes as rare_rings
 from tests.simulation import test_sections as paged
+from tests.simulation import test_shard_rules as shard_rules
+from tests.simulation import test_shard_switches as shard_switches
 from tests.simulation import test_table_survey as survey
 from tests.simulation.bug import BUGS, Bug
 from tests.simulation.bugs import (
@@ -89,6 +91,7 @@ from tests.simulation.bugs import (
     seams,
     searches,
     sections,
+    shards,
     shortcuts,
     siblings,
     storage,
@@ -118,6 +121,7 @@ FILES = (
     seams,
     searches,
     sections,
+    shards,
     shortcuts,
     siblings,
     storage,
@@ -277,18 +281,33 @@ SCENES: dict[str, Callable[[], None]] = {
     "forwarded versions left on": leaders.test_an_equal_forwarded_version_does_not_confirm_a_deposed_leader,
     "blind commands run unasked": leaders.test_a_blind_write_does_nothing_if_no_majority_answers_about_its_key,
     "script runs on after its restarts": leaders.test_a_script_sees_no_key_that_a_majority_was_not_asked_about,
-    "proposed key reaped": decided.test_a_tombstone_stays_while_a_proposal_carries_the_deleted_value,
-    "reaped under different promises": decided.test_a_tombstone_stays_while_a_replica_would_follow_a_former_leader,
+    "proposed key reaped": partial(decided.test_a_tombstone_stays_while_a_proposal_carries_the_deleted_value, 0),
+    "reaped under different promises": partial(
+        decided.test_a_tombstone_stays_while_a_replica_would_follow_a_former_leader, 0
+    ),
     "reaped without a rest": decided.test_a_tombstone_stays_until_earlier_proposals_have_arrived,
     "decided collection settled": decided.test_a_collection_is_not_settled_under_a_proposed_removal,
     "emptied replica votes": decided.test_a_replica_that_has_lost_its_data_waits_for_the_only_other_copy,
     "rebuilt by R and W": decided.test_a_replica_that_has_lost_its_data_waits_for_the_only_other_copy,
     "rebuilt from a majority": decided.test_a_replica_gets_back_a_proposal_for_which_the_leader_still_counts_it,
     "majority of the present replicas": decided.test_a_moving_database_needs_a_majority_of_its_next_replicas,
-    "hidden records not moved": decided.test_a_write_that_is_only_in_a_proposal_moves_with_the_keys,
+    "hidden records not moved": partial(decided.test_a_write_that_is_only_in_a_proposal_moves_with_the_keys, 0),
     "ballot of an older ring granted": decided.test_a_leader_with_an_older_ring_finds_no_majority,
     "two regions publish expired": far_expiry.test_the_expiry_of_a_key_is_published_once,
     "two regions use the same stream IDs": far_streams.test_two_regions_never_make_the_same_id,
+    # Shards.
+    "cut without the proposals of shards": shard_rules.test_backups_and_restores_have_the_last_write_of_each_shard,
+    "MGET across slots reads stores": shard_rules.test_mget_across_slots_sees_a_write_that_is_in_one_store_only,
+    "proposal of a shard unloaded": shard_rules.test_a_proposal_prevents_a_switch_although_memory_is_full,
+    "proposal of a shard not moved": partial(decided.test_a_write_that_is_only_in_a_proposal_moves_with_the_keys, 4),
+    "reaped by another shard's proposal": partial(
+        decided.test_a_tombstone_stays_while_a_proposal_carries_the_deleted_value, 4
+    ),
+    "reaped by another shard's ballot": partial(
+        decided.test_a_tombstone_stays_while_a_replica_would_follow_a_former_leader, 4
+    ),
+    "leader of former shards goes on": shard_rules.test_a_leader_of_former_shards_proposes_nothing,
+    "switch waits for no plain write": shard_switches.test_a_plain_set_that_no_store_has_yet_is_waited_for,
     # Keys that are only in the tables.
     "sweep keeps its lowest rate": test_sweeps.test_a_sweep_ends_before_the_timetable_runs_out,
     "sweep for a full timetable": test_sweeps.test_no_sweep_runs_while_the_timetable_is_full,
