@@ -118,17 +118,18 @@ class UniqueKeys(Programs):
         if write is None or write.outcome is not Outcome.DONE:
             return None
         self._expected[key] = _Expected(write, [(database, key)])
-        if self.world.scenario.shards and database == self.world.scenario.emptied:
-            self._note_kind(write, database)
+        self._note_kind(write, database)
         return write
 
-    def _note_kind(self, write: Request, database: int) -> None:
-        """Note which kind of database has taken a write. With shards, no other client may use that kind."""
-        node = self.world.processes[write.node].node
-        if node is not None and database in node.cluster.ring.linearizable:
-            self.world.effects.note(Feature.LINEARIZABLE if database else Feature.SHARDS, write.replied)
-        elif node is not None and not database:
-            self.world.effects.note(Feature.SPREAD, write.replied)
+    def _note_kind(self, request: Request, database: int) -> None:
+        """Note which kind of database has replied. In a seed with shards, no other client may use that kind."""
+        world, node = self.world, self.world.processes[request.node].node
+        if node is None or request.outcome is not Outcome.DONE or not world.scenario.shards:
+            return
+        if database in node.cluster.ring.linearizable:
+            world.effects.note(Feature.LINEARIZABLE if database else Feature.SHARDS, request.replied)
+        elif not database:
+            world.effects.note(Feature.SPREAD, request.replied)
 
     # --- Commands with keys in several homes.
 
@@ -164,7 +165,7 @@ class UniqueKeys(Programs):
     def _fill_and_empty(self, database: int) -> Program:
         """In each round, write keys while the consistency may change, perhaps flush, and delete what is read back."""
         rng, switches = self.rng, Feature.KIND_CHANGE in self.world.scenario.features
-        while (yield self.pause(ROUNDS)) is None and not self.is_over:
+        while (yield self.pause(ROUNDS if database else 2 * ROUNDS)) is None and not self.is_over:
             is_switching = switches and rng.random() < 0.7
             keys = [self._new_key() for _ in range(rng.randint(0, 2) if is_switching else rng.randint(2, 6))]
             writers = [self._write_soon(database, key) for key in keys]
@@ -188,7 +189,8 @@ class UniqueKeys(Programs):
 
     def _switch(self, database: int) -> Program:
         world = self.world
-        yield self.rng.uniform(0.0, 0.1)
+        # A change of database 0 has more to wait for, so it mostly begins before the writes that would prevent it.
+        yield self.rng.uniform(0.0, 0.1 if database else 0.02)
         is_linearizable = any(database in node.cluster.ring.linearizable for _, node in world.nodes())
         self._aim_fault()
         words = _switching(database, to_linearizable=not is_linearizable)
@@ -223,7 +225,8 @@ class UniqueKeys(Programs):
             if not self._expected.keys().isdisjoint(expected):
                 yield READ_AGAIN_S
         if keys and not self.is_over:
-            yield from self.call(database, [[b"DEL", *keys]])
+            for deletion in (yield from self.call(database, [[b"DEL", *keys]])):
+                self._note_kind(deletion, database)
 
     def _expect_until(self, key: bytes, until: float) -> None:
         self._removed.append(self._expected.pop(key))

@@ -297,6 +297,11 @@ SCENES: dict[str, Callable[[], None]] = {
     "two regions use the same stream IDs": far_streams.test_two_regions_never_make_the_same_id,
     # Shards.
     "cut without the proposals of shards": shard_rules.test_backups_and_restores_have_the_last_write_of_each_shard,
+    "script without keys leaves the shards": (
+        shard_rules.test_a_script_without_keys_runs_in_the_shard_of_the_key_that_it_uses
+    ),
+    "partitions of a shard have own orders": shard_rules.test_the_leader_of_a_shard_serves_all_its_partitions,
+    "linearizable keys land in shards": shard_rules.test_another_linearizable_database_keeps_its_keys_out_of_the_shards,
     "MGET across slots reads stores": shard_rules.test_mget_across_slots_sees_a_write_that_is_in_one_store_only,
     "proposal of a shard unloaded": shard_rules.test_a_proposal_prevents_a_switch_although_memory_is_full,
     "proposal of a shard not moved": partial(decided.test_a_write_that_is_only_in_a_proposal_moves_with_the_keys, 4),

@@ -14,9 +14,20 @@ OF_SECTIONS = {
 }
 
 
-def played(seed, *, forced=()):
-    verdict = play(draw_mixed(seed, forced=forced))
-    assert verdict.violations == [], f"seed {seed} with {[str(each) for each in forced]}"
+WITH_SHARDS = [
+    {Feature.MAXMEMORY, Feature.LARGE_COLLECTIONS, Feature.FIELD_EXPIRY, Feature.LONG_SCRIPTS, Feature.NOTIFICATIONS},
+    {Feature.INDEXES, Feature.DOCUMENTS, Feature.FILTERS, Feature.BACKUPS},
+    {Feature.REGIONS, Feature.TOGETHER, Feature.LINEARIZABLE, Feature.EVICTION},
+    {Feature.KIND_CHANGE, Feature.SPREAD},
+    {Feature.MEMBERS, Feature.FACTOR},
+    {Feature.ABSENCE, Feature.COPIES, Feature.EDITS},
+]
+"""All other features, in sets that a few seeds can play."""
+
+
+def played(seed, *, forced=(), without=(Feature.SHARDS,)):
+    verdict = play(draw_mixed(seed, forced=forced, without=without))
+    assert verdict.violations == [], f"seed {seed} with {list(map(str, forced))}, without {list(map(str, without))}"
     return verdict
 
 
@@ -37,6 +48,14 @@ def test_features_meet_only_if_their_effects_are_close():
     for feature, now in ((Feature.REGIONS, 1.0), (Feature.EVICTION, 1.5), (Feature.EDITS, 4.0)):
         effects.note(feature, now)
     assert effects.pairs() == {(Feature.REGIONS, Feature.EVICTION)}
+
+
+def test_a_feature_of_keys_meets_shards_only_in_them():
+    effects = Effects()
+    effects.note(Feature.SHARDS, 1.0)
+    effects.note(Feature.INDEXES, 1.0)
+    effects.note(Feature.FILTERS, 1.0, in_shards=True)
+    assert effects.pairs() == {(Feature.FILTERS, Feature.INDEXES), (Feature.FILTERS, Feature.SHARDS)}
 
 
 def test_each_seed_has_more_data_than_memory():
@@ -70,10 +89,26 @@ def test_sections_meet_each_of_their_faults():
 @pytest.mark.slow
 def test_every_pair_of_features_meets():
     """Each seed gets the features of some pairs that have not met yet."""
-    missing = set(PAIRS)
+    missing = {pair for pair in PAIRS if Feature.SHARDS not in pair}
     for seed in range(1, 60):
         if missing:
             missing -= played(seed, forced={feature for pair in sorted(missing)[:6] for feature in pair}).pairs
+    assert missing == set()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("features", WITH_SHARDS, ids=min)
+def test_shards_meet_every_other_feature(features):
+    assert set().union(*WITH_SHARDS) == set(Feature) - {Feature.SHARDS}
+    missing = set(features)
+    switches = Feature.KIND_CHANGE in features
+    for seed in range(1, 300):
+        forced = {Feature.SHARDS, *(features if switches else missing)}
+        scenario = draw_mixed(seed, forced=forced, without=set(Feature) - forced)
+        # Small clusters are cheaper. Database 0 is only available next to its shards if switches of it succeed.
+        if missing and scenario.nodes <= 4 and (not switches or (scenario.emptied == 0 and not scenario.faults)):
+            pairs = played(seed, forced=forced, without=set(Feature) - forced).pairs
+            missing -= {one for one, other in pairs if other is Feature.SHARDS}
     assert missing == set()
 
 

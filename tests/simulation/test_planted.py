@@ -53,6 +53,7 @@ MIXED_SHOWN_BY = {
     "losing value of a document collected": (47, 16),
     "partition is counted twice": (50, 6, 17),
     "partition is not counted": (225, 162, 15),
+    "partitions of a shard have own queues": (8,),
     "rows deleted under a reader": (38, 81),
     "script refused midway": (103, 26, 81),
     "spilled removals are not told": (40,),

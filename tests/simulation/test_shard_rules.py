@@ -12,6 +12,7 @@ from respkv.simulation.linearizable_scenario import draw_linearizable
 from respkv.simulation.verdict import play
 from respkv.transport import frames
 from tests.simulation.ballot_scene import BallotScene
+from tests.simulation.scene import Scene
 
 pytestmark = pytest.mark.slow
 OK = b"OK"
@@ -31,16 +32,39 @@ def test_mget_across_slots_sees_a_write_that_is_in_one_store_only():
     assert scene.call(b, "MGET k other") == [b"v", None]
 
 
+def test_a_script_without_keys_runs_in_the_shard_of_the_key_that_it_uses():
+    scene = BallotScene(shards=4)
+    _, b, c = scene.replicas
+    assert scene.call(b, "SET k 1") == OK
+    assert [scene.call(c, "EVAL return(redis.call('INCR','k')) 0"), scene.call(b, "GET k")] == [2, b"2"]
+
+
+def test_the_leader_of_a_shard_serves_all_its_partitions():
+    scene = BallotScene(shards=1)
+    assert [scene.call(0, f"INCR k{number}") for number in range(8)] == [1] * 8
+
+
+def test_another_linearizable_database_keeps_its_keys_out_of_the_shards():
+    scene = Scene(directives={"db0-consistency": "linearizable", "db0-shards": "2", "db2-consistency": "linearizable"})
+    assert scene.ask(0, "SET k sharded", "SELECT 2", "SET k together", "SET other together") == [OK] * 4
+    assert scene.ask(0, "GET k", "DBSIZE", "SELECT 0", "GET k", "DBSIZE") == [b"together", 2, OK, b"sharded", 1]
+
+
 def test_a_proposal_prevents_a_switch_although_memory_is_full():
     """The write is in no store, because its leader has restarted and no takeover ends."""
-    scene = BallotScene(shards=4, directives={"maxmemory": "1"})
-    a, b, _ = scene.replicas
+    scene = BallotScene(shards=4, directives={"maxmemory": "1"}, memtable_bytes=1 << 9)
+    a, b, c = scene.replicas
     assert scene.call(a, "SET k v") == OK
     canvass = scene.trap(lambda message: message.asks(Kind.CANVASS))
     scene.lose_power(a)
-    scene.run(5.0)
-    assert scene.ask(b, "CONFIG SET db0-consistency available") != [OK]
+    scene.run(1.0)
+    scene.ask(c, "SELECT 1", *(f"SET other{number} {'x' * 200}" for number in range(10)))
+    scene.run(1.0)
+    scene.follow(b, a)  # No node sees itself as the leader, so none loads the proposal.
+    scene.run(1.0)
+    assert "under way" in str(scene.ask(b, "CONFIG SET db0-consistency available"))
     canvass.remove()
+    scene.follow(a, a)
     scene.wait_until(lambda: scene.call(b, "GET k") == b"v")
 
 

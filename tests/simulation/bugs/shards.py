@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from respkv.consensus.rounds import Rounds
+from respkv.consensus.acceptor import Acceptor
 from respkv.databases import DATABASES, SPREAD, is_hidden, is_linearizable, is_together, shown
 from respkv.engine.context import Request
 from respkv.engine.plans import script
@@ -23,6 +23,7 @@ from respkv.placement.ring import ReplicaSet, Ring
 from respkv.repair.reaper import Reaper
 from respkv.simulation.features import Feature
 from respkv.storage.residency import Residency
+from respkv.storage.store import Store
 from respkv.transport.steps import Steps
 from tests.simulation.bug import Patch, bug
 
@@ -38,7 +39,7 @@ def cut_without_the_proposals_of_shards() -> list[Patch]:
     return [(ConsistentCut, "_proposed_in", only_together)]
 
 
-@bug("script without keys leaves the shards", features={Feature.SHARDS})
+@bug("script without keys leaves the shards")
 def script_without_keys_leaves_the_shards() -> list[Patch]:
     """A script that declares no key gets the prefix of the available database 0."""
     return [(script, "SHARDED", SPREAD)]
@@ -61,7 +62,7 @@ def partitions_of_a_shard_have_own_queues() -> list[Patch]:
     return [(executor, "queues_of_shards", lambda ring: batching.queues_of(ring.layout))]
 
 
-@bug("partitions of a shard have own orders", features={Feature.SHARDS})
+@bug("partitions of a shard have own orders")
 def partitions_of_a_shard_have_own_orders() -> list[Patch]:
     """The replicas of a shard take turns as the first one of its partitions, and no node refuses such a ring."""
 
@@ -72,7 +73,7 @@ def partitions_of_a_shard_have_own_orders() -> list[Patch]:
     return [(Ring, "for_each_partition", in_turns), (decoding, "_shards_problem", lambda ring: "")]
 
 
-@bug("linearizable keys land in shards", features={Feature.SHARDS, Feature.LINEARIZABLE})
+@bug("linearizable keys land in shards")
 def linearizable_keys_land_in_shards() -> list[Patch]:
     """The keys of a linearizable database that is together get the partitions of their slots."""
     partition = Layout.partition
@@ -100,16 +101,18 @@ def proposal_of_a_shard_unloaded() -> list[Patch]:
 @bug("proposal of a shard not moved")
 def proposal_of_a_shard_not_moved() -> list[Patch]:
     """New replicas of a shard get its hidden records neither with the keys, nor when they fetch them."""
-    collect = Rounds.collect
+    grant, merge = Acceptor.grant, Store.merge
+    granting: set[Store] = set()
 
-    def nothing_of_shards(self: Rounds, sources: list[str]) -> Any:
-        shown_records = yield from collect(self, sources)
-        return {node: [] for node in shown_records} if self._group >= DATABASES else shown_records
+    def grant_and_store(self: Acceptor, *arguments: Any, **named: Any) -> None:
+        granting.add(self._store)
+        grant(self, *arguments, **named)
+        granting.discard(self._store)
 
-    return [
-        (Ring, "partitions_of_set", lambda self, number: self.layout.partitions_of_set(number)),
-        (Rounds, "collect", nothing_of_shards),
-    ]
+    def keys_only(self: Store, partition: int, key: bytes, record: bytes) -> bool:
+        return (self in granting or partition < self.layout.shards_start) and merge(self, partition, key, record)
+
+    return [(Acceptor, "grant", grant_and_store), (Store, "merge", keys_only)]
 
 
 def _reaper_looks_at_the_first_shard() -> list[Patch]:
