@@ -1,9 +1,11 @@
 """Seeds of `tools/simulate.py --mixed`."""
 
+from dataclasses import replace
+
 import pytest
 
 from respkv.simulation.features import PAIRS, Effects, Encounter, Feature
-from respkv.simulation.mixed_scenario import draw_features, draw_mixed
+from respkv.simulation.mixed_scenario import RING_CHANGES, draw_features, draw_mixed
 from respkv.simulation.paging_scenario import mostly_collections
 from respkv.simulation.region_scenario import draw_regions
 from respkv.simulation.verdict import play
@@ -115,21 +117,22 @@ def test_shards_meet_every_other_feature(features):
 @pytest.mark.slow
 def test_faults_begin_after_all_replicas_have_the_old_documents_of_a_linearizable_database():
     """In this seed, the leader is killed as soon as the faults begin."""
-    played(81427)
+    played(81427, without={Feature.SHARDS, *RING_CHANGES})
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "seed",
+    ("seed", "changes"),
     [
         # A power cut left half of a move in the tables, because the log was not synced before its freeze.
-        82875,
+        (82875, {"factors": (2, 3), "aims_crashes": True}),
         # The lag to a region began anew when the hint for a dead key was given up.
-        83597,
+        (83597, {}),
     ],
 )
-def test_a_paged_seed_that_failed_once(seed):
-    assert play(mostly_collections(draw_mixed(seed))).violations == []
+def test_a_paged_seed_that_failed_once(seed, changes):
+    """The changes are what the seed drew when it failed."""
+    assert play(mostly_collections(replace(draw_mixed(seed), **changes))).violations == []
 
 
 @pytest.mark.slow
