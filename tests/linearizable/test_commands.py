@@ -243,6 +243,17 @@ def test_wait_counts_a_majority_and_hidden_records_are_no_keys(nodes, replicas):
         world.run(0.2)
 
 
+def test_a_refused_choice_of_quorums_says_that_they_do_not_apply():
+    world, _ = cluster()
+    client = connect(world, 2, 0)
+    for choice in ("R 1", "W one", "PR 3", "R 4"):
+        assert client.ask(f"RESPKV QUORUM {choice}").startswith(b"-ERR quorums do not apply to a linearizable database")
+    # These are kept for the other databases of the connection.
+    assert decoded(client.ask("RESPKV QUORUM W all", "RESPKV QUORUM R 1 PR 0", "SELECT 1")) == [b"OK"] * 3
+    assert b"$1\r\nr\r\n:1\r\n$1\r\nw\r\n:3\r\n" in client.ask("RESPKV QUORUM")
+    assert client.ask("RESPKV QUORUM PR 2") == b"-ERR primary-read-quorum 2 is more than read-quorum 1\r\n"
+
+
 def test_increments_leave_one_entry_whoever_has_led():
     world, (leader, second, _) = cluster()
     client = connect(world, 2, second)

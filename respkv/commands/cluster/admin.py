@@ -210,6 +210,11 @@ def respkv_resolve(db: Keyspace, words: list[bytes]) -> bytes:
 
 # --- the quorums of a connection
 
+_NO_QUORUMS = (
+    "quorums do not apply to a linearizable database, which always needs a majority; "
+    "to choose them for the other databases, SELECT one of those first"
+)
+
 
 @command("RESPKV|QUORUM [DEFAULT | [R r] [W w] [PR pr] [PW pw] [REGIONS regions]]", flags=_FLAGS)
 def respkv_quorum(request: Request) -> bytes:
@@ -221,26 +226,25 @@ def respkv_quorum(request: Request) -> bytes:
     default = context.coordinator.table.quorums_behind(request.prefix)
     if not words:
         quorum = context.quorum_of(client, is_write=False) or default
-        sloppy, chosen = context.coordinator.table.sloppy, client.chosen_quorums is not None
+        sloppy, is_chosen = context.coordinator.table.sloppy, client.chosen_quorums is not None
         if is_linearizable(request.prefix):
-            quorum, sloppy, chosen = default, False, False
-        fields = {**quorum._asdict(), "sloppy": yes_or_no(sloppy), "chosen": yes_or_no(chosen)}
+            quorum, sloppy, is_chosen = default, False, False
+        fields = {**quorum._asdict(), "sloppy": yes_or_no(sloppy), "chosen": yes_or_no(is_chosen)}
         regions = fields.pop("regions")
         return encode(fields | ({"regions": regions} if context.cluster.ring.has_regions else {}), request.resp)
     regions = 1 + len(context.coordinator.table.far_regions)
     is_default = [word.upper() for word in words] == [b"DEFAULT"]
     earlier, further = client.chosen_quorums or {}, context.settings.min_replicas_to_write
-    client.chosen_quorums = (
-        None if is_default else _parse_quorums(default, earlier, words, regions=regions, min_replicas=further)
-    )
-    if client.chosen_quorums and "w" in client.chosen_quorums:
-        context.note_chosen_w(client.chosen_quorums["w"])
+    chosen = None if is_default else earlier | _parse_quorums(default, words, regions=regions, min_replicas=further)
+    if chosen is not None and (problems := quorum_problems(default._replace(**chosen))):
+        raise ClientError(_NO_QUORUMS if is_linearizable(request.prefix) else problems[0])
+    client.chosen_quorums = chosen
+    if chosen and "w" in chosen:
+        context.note_chosen_w(chosen["w"])
     return OK
 
 
-def _parse_quorums(
-    quorum: Quorums, earlier: dict[str, int], words: list[bytes], *, regions: int, min_replicas: int
-) -> dict[str, int]:
+def _parse_quorums(quorum: Quorums, words: list[bytes], *, regions: int, min_replicas: int) -> dict[str, int]:
     changed: dict[str, int] = {}
     for option, (word,) in options_in(words, {b"R": 1, b"W": 1, b"PR": 1, b"PW": 1, b"REGIONS": 1}):
         name, text = option.decode().lower(), word.decode("utf-8", "replace").lower()
@@ -256,10 +260,7 @@ def _parse_quorums(
         raise ClientError(f"W must be at least {min_replicas + 1}, because min-replicas-to-write is {min_replicas}")
     if changed.get("regions", 1) > regions:
         raise ClientError(f"REGIONS must be at most {regions}, the number of regions that have the data")
-    chosen = earlier | changed
-    if problems := quorum_problems(quorum._replace(**chosen)):
-        raise ClientError(problems[0])
-    return chosen
+    return changed
 
 
 @command("RESPKV|REDIRECT <YES | NO>", flags=f"{_FLAGS} noscript no_auth", waits=True)
