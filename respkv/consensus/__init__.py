@@ -1,12 +1,14 @@
 """Deciding the writes of linearizable databases, by Paxos. Pure.
 
-A store only ever holds decided writes. They all belong to one order, so merging copies is always right, and read
-repair, anti-entropy and copying treat these databases like all others.
+A *group* is what one leader orders and one majority decides: a linearizable database that is together, or a shard.
 
-`ballots`   the two hidden records of a database: its promise and its proposal
+A store only ever holds decided writes. Those of a group belong to one order, so merging copies is always right, and
+read repair, anti-entropy and copying treat these databases like all others.
+
+`ballots`   the two hidden records of a group: its promise and its proposal
 `proposer`  what a leader asks of the replicas, and what it concludes from their answers
 `messages`  the questions and answers between them
 `acceptor`  what a replica answers
 `rounds`    brings a request to the replicas, and waits for a majority
-`leaders`   which replica reaches a majority, as far as gossip tells
+`leaders`   which replica of a group reaches a majority, as far as gossip tells
 """

@@ -1,4 +1,4 @@
-"""The decisions of the leader of a linearizable database. Pure: it knows neither nodes nor time.
+"""The decisions of the leader of a group (see `databases`). Pure: it knows neither nodes nor time.
 
 Its methods are generators. They yield requests, and are sent the answers of a majority that has granted each. If there
 is no such majority, the caller goes on with the same request later, or drops the generator and calls `give_up`.

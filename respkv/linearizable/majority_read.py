@@ -1,4 +1,4 @@
-"""Reads keys from a majority of the replicas into the store of a linearizable database's leader. Pure.
+"""Reads keys from a majority of the replicas into the store of a group's leader. Pure.
 
 This is the version check that other databases use. Like that check, it does not fetch large collections; `lagging`
 does.

@@ -1,12 +1,12 @@
 """Which nodes hold which keys. Pure.
 
 `slots`     the slot of a key, as in Redis Cluster
-`layout`    the partition of a stored key, and which partitions stay together
-`ring`      the members and their regions, the replicas of each partition, partitions that move, preference lists
+`layout`    the partition of a stored key, which partitions stay together, and the hidden ones
+`ring`      the members and their regions, the replicas of each partition, shards, moves, preference lists
 `packing`   the bytes of a ring; `decoding` reads and checks them
 `claim`     decides which nodes hold each partition, and moves as few copies as possible when the members change
 `runs`      keeps neighbouring partitions on the same nodes, so that the map of slots is short
 `machines`  which replicas share a machine
-`planning`  does that for each region of a ring
+`planning`  plans the next replica sets with `claim`, for each region alone
 `moves`     what a change of the ring means for each region
 """
