@@ -25,7 +25,7 @@ from respkv.cli.archive_options import (
     open_archive,
     parse_request,
 )
-from respkv.cli.copy_commands import TERMINAL, report
+from respkv.cli.copy_commands import TERMINAL, explaining_interrupts_of_file, report
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, complain, new_table, print_parts, progress_bar
 from respkv.client.units import show_bytes, show_databases
 from respkv.config import shared_config
@@ -176,7 +176,7 @@ def _verify(storage: Storage, cluster: str, chains: Sequence[Chain]) -> tuple[in
 
 def _write_file(moment: ArchivedMoment, path: Path) -> int:
     tally = Tally("saved")
-    with moment.merged() as (cut, _):
+    with explaining_interrupts_of_file(path), moment.merged() as (cut, _):
         try:
             write_cut(cut, path, tally, TERMINAL)
         except OSError as error:

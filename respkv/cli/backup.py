@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from respkv.cli.copy_commands import TERMINAL, report
+from respkv.cli.copy_commands import TERMINAL, explaining_interrupts_of_file, report
 from respkv.client.connection import Address
 from respkv.client.redis_node import RedisNode
 from respkv.client.units import show_bytes
@@ -35,5 +35,6 @@ def run_backup(
     if path.exists() and not path.is_file():
         raise RefusedError(f"cannot write {path}: it exists, and is not a regular file")
     tally = Tally("saved")
-    warnings = write_backup(RedisNode(address), path.resolve(), tally, TERMINAL)
-    return report(tally, f"in {path} ({show_bytes(path.stat().st_size)})", *warnings)
+    with explaining_interrupts_of_file(path):
+        warnings = write_backup(RedisNode(address), path.resolve(), tally, TERMINAL)
+        return report(tally, f"in {path} ({show_bytes(path.stat().st_size)})", *warnings)

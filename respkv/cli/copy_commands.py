@@ -1,7 +1,11 @@
-"""What `backup`, `restore`, `import` and `archive` share: their reporter, their final report, and two options."""
+"""What `backup`, `restore`, `import` and `archive` share: their reporter, their final reports, and two options."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
 from typing import Annotated, Final
 
 import typer
@@ -38,6 +42,44 @@ def pattern_of(bitmaps: str) -> bytes:
     if len(pattern) > PATTERN_BYTES_MAX:
         raise RefusedError(f"the pattern of --bitmaps is longer than {PATTERN_BYTES_MAX} bytes")
     return pattern
+
+
+@dataclass
+class Outcome:
+    """What a command has done so far, and how to go on."""
+
+    text: str = "nothing was changed"
+
+
+@contextmanager
+def explaining_interrupts() -> Iterator[Outcome]:
+    """Print the outcome if Ctrl-C ends the block. The block updates it before it changes anything."""
+    outcome = Outcome()
+    try:
+        yield outcome
+    except KeyboardInterrupt:
+        complain(f"interrupted: {outcome.text}")
+        raise
+
+
+@contextmanager
+def explaining_interrupts_of_file(path: Path) -> Iterator[None]:
+    """Say whether `path` was replaced if Ctrl-C ends the block. That can also happen after the rename."""
+    former = _inode_of(path)
+    with explaining_interrupts() as outcome:
+        try:
+            yield
+        finally:
+            is_new = _inode_of(path) != former
+            state = "has the new backup, but its warnings were not shown" if is_new else "was not changed"
+            outcome.text = f"{path} {state}. Run the command again"
+
+
+def _inode_of(path: Path) -> int | None:
+    try:
+        return path.stat().st_ino
+    except OSError:
+        return None
 
 
 def report(tally: Tally, place: str, *notes: str) -> int:

@@ -9,7 +9,15 @@ from typing import Annotated, Any, Final
 import redis
 import typer
 
-from respkv.cli.copy_commands import TERMINAL, BitmapsOption, IntoOption, pattern_of, report
+from respkv.cli.copy_commands import (
+    TERMINAL,
+    BitmapsOption,
+    IntoOption,
+    Outcome,
+    explaining_interrupts,
+    pattern_of,
+    report,
+)
 from respkv.cli.following import run_following
 from respkv.cli.output import progress_bar
 from respkv.client.connection import LOOPBACK, Address, UnreachableError, connect
@@ -105,7 +113,8 @@ def run_import(
     if replace or replace_all:
         option = "--replace" if replace else "--replace-all"
         raise RefusedError(f"{option} belongs to --follow. Without that, an import replaces keys and deletes none")
-    return _copy_once(origin, cluster, selection, match=match, into=into, advice=advice)
+    with explaining_interrupts() as outcome:
+        return _copy_once(origin, cluster, selection, outcome, match=match, into=into, advice=advice)
 
 
 def selection_of(match: str, *, prefix: str, bitmaps: str) -> Selection:
@@ -114,7 +123,14 @@ def selection_of(match: str, *, prefix: str, bitmaps: str) -> Selection:
 
 
 def _copy_once(
-    origin: RedisNode, cluster: RedisNode, selection: Selection, *, match: str | None, into: int | None, advice: str
+    origin: RedisNode,
+    cluster: RedisNode,
+    selection: Selection,
+    outcome: Outcome,
+    *,
+    match: str | None,
+    into: int | None,
+    advice: str,
 ) -> int:
     source, tally, prefix = origin.address, Tally("copied"), selection.prefix
     first = Masters(origin)
@@ -124,6 +140,7 @@ def _copy_once(
     check_target(cluster, targets.values(), advice=advice)
     place = f"from {', '.join(str(node.address) for node in first.nodes)}"
     indexes = Indexes(cluster, TERMINAL, prefix=prefix)
+    outcome.text = "the import is half done. Run it again"
     try:
         if not match:
             # They come first, so that they are complete when the last key is.
@@ -133,7 +150,7 @@ def _copy_once(
         # Libraries belong to all databases, but the user may be limited to the targets.
         writer = Writer(cluster.in_database(min(targets.values())), tally, TERMINAL, is_expiry_absolute=False)
         count = 0 if match else sum(map(writer.write_library, libraries_of(first.nodes, tally)))
-    except UnreachableError:
+    except (KeyboardInterrupt, UnreachableError):
         report(tally, place, "the import has not come to its end")
         raise
     counts = {("function library", "function libraries"): count, ("search index", "search indexes"): indexes.count}

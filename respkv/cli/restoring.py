@@ -23,7 +23,15 @@ from respkv.cli.archive_options import (
     ClusterOption,
     OccurrenceOption,
 )
-from respkv.cli.copy_commands import TERMINAL, BitmapsOption, IntoOption, pattern_of, report
+from respkv.cli.copy_commands import (
+    TERMINAL,
+    BitmapsOption,
+    IntoOption,
+    Outcome,
+    explaining_interrupts,
+    pattern_of,
+    report,
+)
 from respkv.cli.output import EXIT_PROBLEM, complain, progress_bar, say
 from respkv.client.connection import Address, UnreachableError, is_database_refused
 from respkv.client.redis_node import RedisNode, batched
@@ -68,7 +76,7 @@ def run_restore(  # noqa: PLR0913 - one for each option
 
     Each key and search index goes into the database of the same number. For a file, these databases have to be empty,
     because deleted keys would return. With --at, their keys and indexes are deleted first: the command reads all that
-    it needs, names them, and asks. That takes room for the data of all nodes in TMPDIR.
+    it needs, names them, and asks. That takes room for about N + 2 copies of the data in TMPDIR.
 
     Restored keys are new writes: nodes that were away, and return with older data, do not undo them. The command can be
     run again. What respkv cannot hold, such as time series, is named, and the rest is restored.
@@ -78,37 +86,45 @@ def run_restore(  # noqa: PLR0913 - one for each option
     """
     request = going_back.request_for(str(source), at=at, cluster=cluster, chains=chains, occurrence=occurrence)
     target = RedisNode(address)
-    # A wrong address is noticed before a long file is read. The user may not need database 0.
-    if not is_database_refused(reply := target.ask([b"DBSIZE"])[0]):
-        target.checked(reply)
     restore = partial(_restore_file, target, database=database, into=into, bitmaps=pattern_of(bitmaps))
-    if request is None:
-        return restore(Path(source), name=str(source), prepare=None if may_replace else partial(_check_empty, target))
-    moment = going_back.choose_moment(source, target, request)
-    is_whole = database is None and into is None
-    return _restore_moment(
-        moment, target, restore, is_whole=is_whole, may_replace=may_replace, is_confirmed=is_confirmed
-    )
+    with explaining_interrupts() as outcome:
+        # A wrong address is noticed before a long file is read. The user may not need database 0.
+        if not is_database_refused(reply := target.ask([b"DBSIZE"])[0]):
+            target.checked(reply)
+        if request is None:
+            prepare = partial(_prepare_for_file, target, outcome, may_replace=may_replace)
+            return restore(Path(source), name=str(source), prepare=prepare)
+        moment = going_back.choose_moment(source, target, request)
+        is_whole = database is None and into is None
+        return _restore_moment(
+            moment, target, restore, outcome, is_whole=is_whole, may_replace=may_replace, is_confirmed=is_confirmed
+        )
+
+
+def _prepare_for_file(target: RedisNode, outcome: Outcome, counts: dict[int, int], *, may_replace: bool) -> None:
+    if not may_replace:
+        _check_empty(target, counts)
+    outcome.text = "the restore is half done. Run it again with --replace"
 
 
 def _restore_moment(
     moment: ArchivedMoment,
     target: RedisNode,
     restore: Callable[..., int],
+    outcome: Outcome,
     *,
     is_whole: bool,
     may_replace: bool,
     is_confirmed: bool,
 ) -> int:
     """Write the moment into a temporary file, and pass that to `restore`, a partial of `_restore_file`."""
-    saved, advice = Tally("restored"), "nothing was changed"
+    saved = Tally("restored")
 
     def prepare(counts: dict[int, int]) -> None:
-        nonlocal advice
         heading = f"restoring {moment} into these databases: {show_databases(counts) or 'none, as all were empty'}"
         say("\n".join([heading, *moment.remarks(), *saved.failures(), going_back.FENCING]))
         doomed = [] if may_replace else going_back.ask(target, None if is_whole else counts, is_confirmed=is_confirmed)
-        advice = going_back.half_done(moment)
+        outcome.text = going_back.half_done(moment)
         for node in doomed:
             node.demand(b"FLUSHDB")
 
@@ -117,8 +133,8 @@ def _restore_moment(
             write_cut(cut, folder / "moment.rdb", saved, TERMINAL)
             # Functions are shared by all databases, so a restore of one database leaves them alone.
             code = restore(folder / "moment.rdb", name=str(moment), prepare=prepare, has_libraries=is_whole)
-    except (KeyboardInterrupt, UnreachableError):
-        complain(advice)
+    except UnreachableError:
+        complain(outcome.text)
         raise
     if moment.faults or saved.failed_count:
         complain("see the faults above")
@@ -132,7 +148,7 @@ def _restore_file(
     name: str,
     database: int | None,
     into: int | None,
-    prepare: Callable[[dict[int, int]], None] | None,
+    prepare: Callable[[dict[int, int]], None],
     has_libraries: bool = True,
     bitmaps: bytes = b"",
 ) -> int:
@@ -149,8 +165,7 @@ def _restore_file(
             check_target(cluster, targets.values(), advice="`--database N --into M` restores one database into another")
             if into is None:
                 _check_linearizable(cluster, file.linearizable.intersection(targets))
-            if prepare is not None:
-                prepare({target: counts[number] for number, target in targets.items()})
+            prepare({target: counts[number] for number, target in targets.items()})
             with progress_bar("restoring", total=len(data)) as show:
                 for _ in _restore(file, cluster, targets, tally, has_libraries=has_libraries, bitmaps=bitmaps):
                     show(completed=file.position, said=f"{tally.count} keys")
@@ -158,7 +173,7 @@ def _restore_file(
         raise RefusedError(f"cannot read {name}: {error.strerror}") from None
     except (ClientError, ValueError) as error:
         raise RefusedError(f"{name}: {error}; {tally.count} keys were restored") from None
-    except UnreachableError:
+    except (KeyboardInterrupt, UnreachableError):
         report(tally, f"from {name}", "the restore has not come to its end")
         raise
     return report(tally, f"from {name}")

@@ -297,3 +297,48 @@ def test_a_wrong_url_is_not_shown_because_of_its_password(url: str, capsys: pyte
     said = capsys.readouterr().err
     assert "this is not the URL of a Redis" in said
     assert "hush" not in said
+
+
+def press_ctrl_c(*_: object, **__: object) -> None:
+    raise KeyboardInterrupt
+
+
+@pytest.mark.parametrize(
+    ("step", "said", "start"),
+    [
+        ("respkv.copying.backups._packed", "was not changed", b"older"),
+        ("respkv.cli.backup.report", "has the new backup, but its warnings were not shown", b"REDIS"),
+    ],
+)
+def test_ctrl_c_of_a_backup_says_what_the_file_holds(
+    *, target: Any, step: str, said: str, start: bytes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Any
+) -> None:
+    target.set("key", 1)
+    path = tmp_path / "dump.rdb"
+    path.write_bytes(b"older")
+    monkeypatch.setattr(step, press_ctrl_c)
+    assert respkv("backup", path, "-p", address_of(target).port) == 130
+    assert f"interrupted: {path} {said}" in capsys.readouterr().err
+    assert [each.read_bytes()[:5] for each in tmp_path.iterdir()] == [start]
+
+
+def test_ctrl_c_of_a_restore_or_an_import_says_whether_keys_were_written(
+    servers: list[Any], target: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    servers[0].flushall()
+    servers[0].set("key", 1)
+    assert run_backup(address_of(servers[0]), tmp_path / "dump.rdb") == 0
+    restore, copy = ("restore", tmp_path / "dump.rdb"), ("import", f"redis://{address_of(servers[0])}")
+    for command, step, said, count in [
+        (restore, "restoring.is_database_refused", "nothing was changed", 0),
+        (restore, "restoring._count_keys", "nothing was changed", 0),
+        (restore, "restoring.report", "the restore is half done. Run it again with --replace", 1),
+        (copy, "importing.check_target", "nothing was changed", 0),
+        (copy, "importing.libraries_of", "the import is half done. Run it again", 1),
+    ]:
+        target.flushall()
+        with monkeypatch.context() as patch:
+            patch.setattr(f"respkv.cli.{step}", press_ctrl_c)
+            assert respkv(*command, "-p", address_of(target).port) == 130
+        assert f"interrupted: {said}" in capsys.readouterr().err, step
+        assert target.dbsize() == count, step
