@@ -15,7 +15,7 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
 from respkv.config.conf_file import line_for  # noqa: E402 - found only once the path is set
-from respkv.config.database_directives import PER_DATABASE, Databases  # noqa: E402
+from respkv.config.database_directives import PER_DATABASE, SHARDS, Databases  # noqa: E402
 from respkv.config.directive import INT64_MAX, AnyDirective, Choice, Integer, Memory, Quorum, YesNo, show_memory  # noqa: E402
 from respkv.config.directives import BY_NAME, GROUPS  # noqa: E402
 from respkv.config.settings import Settings  # noqa: E402
@@ -128,13 +128,19 @@ def range_of(directive: AnyDirective) -> str:
             return ""
 
 
+def belongs_to_cluster(directive: AnyDirective) -> bool:
+    """Return whether all nodes have the same value. The ring keeps `db0-shards`, so that is not marked as shared."""
+    return directive.is_shared or directive.name == SHARDS
+
+
 def _entry(directive: AnyDirective, text: str) -> str:
+    scope = "cluster" if belongs_to_cluster(directive) else "node"
     facts = {
         "Unit": directive.unit,
         "Range": range_of(directive),
         "Default": directive.default or '""',
         "Alias": directive.alias,
-        "Scope": f"{'cluster' if directive.is_shared else 'node'}{', at start' if directive.at_start else ''}",
+        "Scope": f"{scope}, at start" if directive.at_start else scope,
     }
     summary = ". ".join(f"{name}: {fact}" for name, fact in facts.items() if fact) + "."
     return "\n".join(

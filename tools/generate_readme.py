@@ -23,7 +23,7 @@ from respkv.config.directive import AnyDirective  # noqa: E402
 from respkv.config.directives import BY_NAME, GROUPS  # noqa: E402
 from respkv.engine.table import COMMANDS, all_entries, text_of  # noqa: E402
 from tools import command_line  # noqa: E402
-from tools.generate_conf import database_documentation, documentation, range_of, title_of  # noqa: E402
+from tools.generate_conf import belongs_to_cluster, database_documentation, documentation, range_of, title_of  # noqa: E402
 
 README = ROOT / "README.md"
 MANUAL = [README, *sorted((ROOT / "docs").rglob("*.md"))]
@@ -173,7 +173,7 @@ def _directive_rows(group: type, *, is_shared: bool) -> list[str]:
     rows = []
     for name, text in documentation(group).items():
         directive = BY_NAME[name]
-        if directive.is_shared == is_shared:
+        if belongs_to_cluster(directive) == is_shared:
             alias = f" (`{directive.alias}`)" if directive.alias else ""
             at_start = " (at start)" if directive.at_start else ""
             unit = f" {directive.unit}" if directive.unit and directive.default.isdecimal() else ""
