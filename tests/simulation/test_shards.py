@@ -49,3 +49,22 @@ def test_a_shard_without_a_majority_delays_no_other():
     assert word(scene.ask(asked, "GET k0")[0]) == "NOQUORUM"
     scene.process(first).start()
     scene.wait_until(lambda: scene.ask(asked, "GET k0") == [b"before"])
+
+
+def test_the_cluster_state_is_ok_while_any_shard_has_a_majority():
+    """Ioredis does not connect while the state is `fail`, so it would lose the keys of all shards."""
+    scene = sharded_scene(8, nodes=6)
+    lost = replicas(scene, "k0")[:2]
+    asked, *others = (index for index in range(6) if index not in lost)
+
+    def info_without(indexes):
+        for index in indexes:
+            scene.process(index).kill()
+        scene.run(5)
+        return dict(line.split(":") for line in scene.ask(asked, "CLUSTER INFO")[0].decode().split())
+
+    info = info_without(lost)
+    assert 0 < int(info["cluster_slots_ok"]) < 16384
+    assert info["cluster_state"] == "ok"
+    info = info_without(others)
+    assert (info["cluster_state"], info["cluster_slots_ok"]) == ("fail", "0")

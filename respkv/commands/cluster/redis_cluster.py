@@ -52,10 +52,12 @@ def cluster_info(request: Request) -> bytes:
     unserved = [partition for partition, route in enumerate(table.routes[: ring.size]) if not route.has_quorum()]
     served = ring.size - len(unserved)
     dead = sum(table.usable.isdisjoint(table.primaries(partition)) for partition in unserved)
+    # ioredis does not connect while the state is `fail`, so one shard without a majority would stop all others.
+    is_ok = served > 0 if ring.shards else served == ring.size
     statistics = context.membership.statistics
     traffic = (statistics.gossip, statistics.broadcast)
     fields = {
-        "cluster_state": "ok" if ring.epoch and served == ring.size else "fail",
+        "cluster_state": "ok" if ring.epoch and is_ok else "fail",
         "cluster_slots_assigned": slots_count,
         "cluster_slots_ok": served * width,
         "cluster_slots_pfail": (ring.size - served - dead) * width,
