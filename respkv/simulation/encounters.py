@@ -135,7 +135,7 @@ class Encounters:
             world.effects.encounters.add(crash)
             world.trace.note(f"n{process.index}: {crash}")
             process.kill(power_lost="power" in world.scenario.faults and self._rng.random() < 0.7)
-            world.schedule.after(self._rng.uniform(*DOWN_S), process.start)
+            world.start_again(process, after_s=self._rng.uniform(*DOWN_S))
 
     def check_loading(self, requests: Iterable[Request]) -> Iterator[str]:
         """Check that a node which was said to be counting its keys was surveying during the request."""

@@ -170,11 +170,12 @@ class LinearizableLoad:
         """Write a key of each group. Return those for which no write succeeds in time.
 
         A replica that starts with a copied directory does not count until it is rebuilt, which takes a wait and a
-        restart. While the others are no majority, the time has not begun, for at most `REBUILD_S`.
+        restart. While the others are no majority, the time has not begun, for at most `REBUILD_S`. A crash after the
+        healing is a further fault, so both times begin anew when that node starts.
         """
         world, schedule = self.world, self.world.schedule
         probes = {key: self._writers(key) for key in self._probed}
-        since = schedule.now
+        began = since = schedule.now
         copies: set[Process] = set()
 
         def stalled() -> list[bytes]:
@@ -191,9 +192,11 @@ class LinearizableLoad:
                         copies.discard(each)
                 if 2 * len(copies.intersection(replicas)) >= len(replicas):
                     since = schedule.now
-            return schedule.now < since + PROGRESS_S and bool(stalled())
+            healed_at = max(began, world.restarted_at)
+            counted_from = min(max(since, healed_at), healed_at + REBUILD_S)
+            return schedule.now < counted_from + PROGRESS_S and bool(stalled())
 
-        world.wait(lambda: "none" * is_waiting(), REBUILD_S + PROGRESS_S)
+        world.wait(lambda: "none" * is_waiting(), NEVER)
         self._stop()
         return stalled()
 

@@ -48,10 +48,13 @@ def with_paging(scenario: Scenario) -> Scenario:
         switch_s=rng.uniform(0.0, scenario.load_s),
     )
     # The switch is a new ring, which even a healthy cluster may answer with errors.
-    if formats.PAGES.is_in(scenario.first_format) and has_faults and not scenario.spared and rng.random() < 0.2:
+    switches = formats.PAGES.is_in(scenario.first_format) and has_faults and not scenario.spared and rng.random() < 0.2
+    # Earlier formats have no shards.
+    begins_with_shards = scenario.shards and (scenario.linearizable == 0 or "db0-consistency" in scenario.directives)
+    if switches and not begins_with_shards:
         scenario = replace(scenario, first_format=formats.PAGES.format - 1)
     # Only before that format do a few collections fill memory, so that writes are refused.
-    if Feature.MAXMEMORY in scenario.features and rng.random() < 0.2:
+    if Feature.MAXMEMORY in scenario.features and rng.random() < 0.2 and not scenario.shards:
         scenario = replace(scenario, newest_format=formats.PAGES.format - 1)
     return replace(scenario, paging=paging)
 

@@ -11,14 +11,14 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from respkv import formats
 from respkv.cluster.ring_paxos import ANSWER_S_MAX
 from respkv.cluster.state import FLUSH_LEAD_MS, SAVE_S
 from respkv.cluster.upgrades import UNUSED_MARK_S
 from respkv.coordinator.restamping import SLOW_S
-from respkv.databases import prefix_of
+from respkv.databases import is_linearizable, prefix_of
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.simulation.copies import held_record, newest_record, value_seen
@@ -262,7 +262,22 @@ def may_be_lost(world: World, write: Request) -> bool:
         gone |= {
             process.index for process in processes if any(write.invoked <= when <= until for when in process.power_cuts)
         }
-    return len(gone) >= count
+    return len(gone) >= count or _may_die_with_machine(world, write, others_count=len(gone))
+
+
+def _may_die_with_machine(world: World, write: Request, *, others_count: int) -> bool:
+    """Return whether a machine that died for ever may have had the last copy of a write, after others lost theirs.
+
+    At its reply, a write has only the W copies of its own region. A node that joins that region can only raise W.
+    """
+    scenario = world.scenario
+    if scenario.replaced is None or write.is_mirrored or is_linearizable(write.prefix):
+        return False
+    dead = world.processes[scenario.replaced]
+    if not dead.is_lost or dead.region != write.region or dead.lost_at < write.invoked:
+        return False
+    founders_count = len(world.processes_in(dead.region)) - scenario.newcomers
+    return others_count + 1 >= replace(scenario, regions=(), nodes=founders_count).least_w
 
 
 def check_expiry(key: bytes, register: Register, order: Order) -> Iterator[str]:

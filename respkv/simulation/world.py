@@ -45,6 +45,8 @@ class World:
         self.trace = Trace(self.schedule, is_kept=keep_trace)
         self.outcast: tuple[int, float, float] | None = None
         """A node that was removed from the ring while it was cut off: its index, and when that began and ended."""
+        self.restarted_at = 0.0
+        """When the last node starts again that was crashed during a survey, a copy or a cleanup."""
         self.effects = Effects()
         self.rng = random.Random(f"world {scenario.seed}")
         self.settings = scenario.settings()
@@ -92,6 +94,11 @@ class World:
         latest_s = EARLY_S if self.scenario.features else 0.6 * self.scenario.load_s
         for process in self.processes[self._founders_count :]:
             self.schedule.after(self.rng.uniform(0.0, latest_s), process.start)
+
+    def start_again(self, process: Process, *, after_s: float) -> None:
+        """End an aimed crash. Such crashes go on after the other faults are healed, so that they meet the repairs."""
+        self.restarted_at = max(self.restarted_at, self.schedule.now + after_s)
+        self.schedule.after(after_s, process.start)
 
     @property
     def index_of(self) -> dict[NodeId, int]:

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from respkv import formats
 from respkv.simulation.features import PAIRS, Effects, Encounter, Feature
 from respkv.simulation.mixed_scenario import RING_CHANGES, draw_features, draw_mixed
 from respkv.simulation.paging_scenario import mostly_collections
@@ -139,3 +140,24 @@ def test_a_paged_seed_that_failed_once(seed, changes):
 def test_a_restore_lacks_the_fields_of_a_discarded_hash():
     """In this seed, a base has fields of a hash that expires in one region while the other one goes on writing it."""
     played(85164)
+
+
+def test_a_paged_seed_keeps_the_format_that_its_shards_need():
+    for scenario in (mostly_collections(draw_mixed(seed, forced={Feature.SHARDS})) for seed in range(100)):
+        assert formats.SHARDS.is_in(scenario.newest_format)
+        if scenario.linearizable == 0 or "db0-consistency" in scenario.directives:
+            assert formats.SHARDS.is_in(scenario.first_format)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "seed",
+    [
+        # The only node of a region died for ever before its writes had reached another region.
+        100005,
+        # Crashes after the healing interrupted a rebuild four times. The time for progress did not begin anew.
+        100073,
+    ],
+)
+def test_a_seed_that_failed_once(seed):
+    played(seed, without=())
