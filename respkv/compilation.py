@@ -7,6 +7,8 @@ Rule 2: only nodes, their child processes, backups and `tools/simulate.py` load 
 and planted bugs run the sources, because they replace functions and constants, which compiled files do not notice.
 Rule 3: the version of mypyc is no part of the name, because a wheel is installed without mypyc. What an earlier one has
 compiled stays right, and is used until `respkv compile` replaces it.
+Rule 4: compiled code never yields or awaits inside `except` or `finally`. Unlike Python's generators, those of mypyc
+share the thread's current exception. One that resumes there replaces it, so a bare `raise` elsewhere fails.
 """
 
 from __future__ import annotations

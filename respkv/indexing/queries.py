@@ -79,9 +79,14 @@ class Queries:
     def search(self, target: Target, words: list[bytes], *, resp: int) -> Steps:
         search = parse_search(target.definition, words)
         reach_max = self._cluster.settings.search_max_search_results
+        found: tuple[int, Page] | None
         try:
-            total, page = yield from self._page(FIND, target, search, words)
+            found = yield from self._page(FIND, target, search, words)
         except TooManyHitsError:
+            found = None
+        if found is not None:
+            total, page = found
+        else:
             walk = self._walk(target, search, words)
             page = yield from walk.search_page(search, reach_max)
             total = walk.total
@@ -98,17 +103,21 @@ class Queries:
         """Return the reply of an aggregation without a cursor."""
         reply, rows_max = replies.RowsReply(is_resp3=resp == 3), self._cluster.settings.search_max_aggregate_results
         plan = plan_walk(request)
+        outcome: Outcome | None = None
         try:
-            total, rows = yield from self._outcome(target, request, words, plan)
+            outcome = yield from self._outcome(target, request, words, plan)
         except ClientError as error:
             if plan is None or not (isinstance(error, TooManyHitsError) or is_about_rows(error)):
                 raise
+        if outcome is None:
+            assert plan is not None
             walk, count = self._walk(target, request.search, words), rows_max + 1 if rows_max >= 0 else sys.maxsize
             progress = yield from self._add_rows(reply, walk, request, Progress(), count=count)
             total = reply.count if has_filter(plan.behind) else progress.passed
             if not (has_filter(plan.behind) or (has_filter(plan.before) and plan.is_sorted_by_index)):
                 total = walk.total
         else:
+            total, rows = outcome
             yield from self._slices.run(reply.add(rows))
         if 0 <= rows_max < reply.count:
             raise RefusalError(f"LIMIT exceeds maximum of {rows_max} (search-max-aggregate-results). Use a cursor")
@@ -160,10 +169,11 @@ class Queries:
         except TooManyHitsError:
             if plan and (plan.arrange.limit is None or plan.arrange.offset + plan.arrange.limit > results.HITS_MAX):
                 raise
-            intake = Intake(request, request.pipeline.steps)
-            yield from self._walk(target, request.search, words).feed(intake)
-            return (yield from self._slices.run(intake.finish()))
-        return (yield from self._slices.run(join_documents(request, total, page)))
+        else:
+            return (yield from self._slices.run(join_documents(request, total, page)))
+        intake = Intake(request, request.pipeline.steps)
+        yield from self._walk(target, request.search, words).feed(intake)
+        return (yield from self._slices.run(intake.finish()))
 
     def _reduce(self, target: Target, request: Aggregation, words: list[bytes]) -> Generator[Step, Any, Outcome]:
         """Return the rows of an aggregation whose first steps the replicas compute."""
@@ -173,12 +183,14 @@ class Queries:
         except OutdatedError:
             if upgrade is not Upgrade.PREFERRED:
                 raise
-            steps, request = request.pipeline.steps, parse_aggregate(target.definition, words, is_as_0_6_0=True)
-            for step, present in zip(request.pipeline.steps, steps, strict=True):
-                # Groups that differ only in case can still be joined here.
-                if isinstance(step, Group) and isinstance(present, Group):
-                    step.folded = present.folded
-            partials = yield from self._coverage.ask(REDUCE, question, target.partitions)
+        else:
+            return (yield from self._slices.run(join_partials(request, partials)))
+        steps, request = request.pipeline.steps, parse_aggregate(target.definition, words, is_as_0_6_0=True)
+        for step, present in zip(request.pipeline.steps, steps, strict=True):
+            # Groups that differ only in case can still be joined here.
+            if isinstance(step, Group) and isinstance(present, Group):
+                step.folded = present.folded
+        partials = yield from self._coverage.ask(REDUCE, question, target.partitions)
         return (yield from self._slices.run(join_partials(request, partials)))
 
     def _walk(self, target: Target, search: Search, words: list[bytes]) -> Walk:

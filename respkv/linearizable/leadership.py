@@ -231,8 +231,7 @@ class _Leadership:
             self._backoff.reset()
             self._idle_since = self._turn.now
             return b""
-        # Retry outside of `except`: if compiled code yields inside it, the exception stays current, and each later
-        # exception keeps it in memory.
+        # Compiled code must not yield inside `except` (rule 4 of `compilation.py`).
         yield from self._try_again(batch, follower=follower, is_late=is_late)
         return b""
 

@@ -460,10 +460,11 @@ class Disk:
         try:
             return await read
         except DamageError as error:
-            marker = state_path(self._directory, TABLES_DAMAGED_NAME)
-            with trio.CancelScope(shield=True):
-                await trio.to_thread.run_sync(write_atomic, marker, str(error).encode())
-            raise
+            damage = error
+        marker = state_path(self._directory, TABLES_DAMAGED_NAME)
+        with trio.CancelScope(shield=True):
+            await trio.to_thread.run_sync(write_atomic, marker, str(damage).encode())
+        raise damage
 
     # --- small files and free space
 

@@ -157,6 +157,21 @@ def test_no_interpreted_class_inherits_from_a_compiled_one() -> None:
     assert compiled.isdisjoint(bases)
 
 
+@pytest.mark.slow
+def test_no_compiled_code_waits_while_it_handles_an_exception() -> None:
+    # A script that waited inside `except` cleared the exception of the leader that resumed it. Its `raise` failed.
+    waiting = [
+        f"{name}:{part.lineno}"
+        for name in HOT
+        for node in ast.walk(ast.parse(compilation.source_path(name).read_text()))
+        if isinstance(node, ast.Try)
+        for handler in (*node.handlers, *node.finalbody)
+        for part in ast.walk(handler)
+        if isinstance(part, ast.Yield | ast.YieldFrom | ast.Await | ast.AsyncWith | ast.AsyncFor)
+    ]
+    assert waiting == []
+
+
 def test_no_compiled_class_inherits_from_an_interpreted_one() -> None:
     # mypyc put the attributes of such an exception where its base keeps weak references. The collector then crashed.
     # `abc.ABC` and `typing.Generic` have empty `__slots__`, so they claim no place in an instance.

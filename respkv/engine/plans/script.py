@@ -515,9 +515,9 @@ def run_without_leader(request: Request, command: Command) -> Steps:
             request.context.notifications.publish(db.take_events())
             return reply
         except NotReadyError as needed:
-            if needed.keys:
-                return (yield from _run_at(request, needed.keys[0], words))
-            wanted = needed.script
+            keys, wanted = needed.keys, needed.script
+        if keys:
+            return (yield from _run_at(request, keys[0], words))
         if wanted:
             yield from scripts_in(db).texts.require(wanted)
         else:
