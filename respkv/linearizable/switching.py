@@ -62,7 +62,7 @@ class Switching:
     def _attempt(self, wanted: Mapping[int, bool], db0_shards: int) -> Steps:
         local = self._local
         if local.cluster.is_spread and (wanted.get(0) or db0_shards not in {0, local.cluster.ring.db0_shards}):
-            yield from local.upgrades.require(formats.SHARDS)
+            yield from self._require_shards(db0_shards or local.cluster.ring.db0_shards, switches=bool(wanted.get(0)))
         elif any(wanted.values()):
             yield from local.upgrades.require(formats.LINEARIZABLE)
         ring = local.cluster.ring
@@ -93,6 +93,15 @@ class Switching:
                 yield from change.cancel()
             raise
         return (yield from (changes[0] if changes else Change(local, members, database=0, epoch=ring.epoch)).confirm())
+
+    def _require_shards(self, db0_shards: int, *, switches: bool) -> Generator[Step, Any, None]:
+        """Switch to the format with shards. That ends the way back, so first refuse what would be refused anyway."""
+        local, ring = self._local, self._local.cluster.ring
+        if not formats.SHARDS.is_in(ring.format) and local.upgrades.is_read_by_all(formats.SHARDS):
+            _check_shards(ring, db0_shards, is_switched=switches)
+            if switches:
+                yield from Change(local, sorted(ring.active), database=0, epoch=ring.epoch).refuse_keys()
+        yield from local.upgrades.require(formats.SHARDS)
 
 
 def _check_shards(ring: Ring, db0_shards: int, *, is_switched: bool) -> None:
@@ -148,6 +157,13 @@ class Change:
         if opened := [node for node, each in answers.items() if not each.is_closed]:
             raise _unchanged(f"{_names(opened)} restarted meanwhile, or waited too long for this node, so try again")
         return answers
+
+    def refuse_keys(self) -> Generator[Step, Any, None]:
+        """Raise a ClientError if a live member has keys of the database. This closes nothing."""
+        answers = yield CLOSE.to(self._live(), self._request(Action.LOOK))
+        held = {node: each for node, each in answers.items() if isinstance(each, Holding)}
+        if any(each.keys_count and not each.is_counting for each in held.values()):
+            raise self._refusal(held)
 
     def drain(self) -> Generator[Step, Any, None]:
         """Wait until the database is empty and no write is under way. Raises a ClientError if it has keys."""

@@ -172,6 +172,15 @@ def test_the_switch_needs_all_nodes_to_read_its_format():
     assert shards_on(scene) == {16}
 
 
+def test_a_refused_switch_keeps_the_way_back_to_the_former_release():
+    scene = Scene(first_format=7)
+    assert scene.ask(0, "SET k v") == [b"OK"]
+    assert "has keys" in str(scene.ask(0, "CONFIG SET db0-shards 8 db0-consistency linearizable")[0])
+    assert "ring-size" in str(scene.ask(0, "CONFIG SET db0-shards 64")[0])
+    assert {node.cluster.ring.format for _, node in scene.world.nodes()} == {7}
+    assert scene.ask(0, "FLUSHDB", "CONFIG SET db0-consistency linearizable") == [b"OK", b"OK"]
+
+
 def test_the_switch_is_refused_only_until_the_ring_is_at_rest():
     scene = sharded_scene(2, nodes=5)
     back, again = scene.ask(0, "CONFIG SET db0-consistency available", "CONFIG SET db0-consistency linearizable")
