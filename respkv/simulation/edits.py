@@ -72,10 +72,12 @@ class Edits(Programs):
                 process.kill()
                 world.schedule.after(down_s, process.start)
             saved = None
-            while process.incarnation == incarnation:
+            while process.incarnation == incarnation and not process.is_lost:
                 if process.node is None and (file := process.disk.files.get(SHARED_CONFIG_FILE)):
                     saved = shared_config.decode(file).settings.get(name)
                 yield DOWN_S[0]
+            if process.incarnation == incarnation:
+                continue  # The machine has died for ever, so no node has read the edit.
             world.effects.note(Feature.EDITS, world.schedule.now)
             self._changes[name].append(_Change(value, began, world.schedule.now, process, saved))
 

@@ -157,6 +157,8 @@ def test_a_paged_seed_keeps_the_format_that_its_shards_need():
         100005,
         # Crashes after the healing interrupted a rebuild four times. The time for progress did not begin anew.
         100073,
+        # An operator waited for the restart of an edited node whose machine had died for ever.
+        100340,
     ],
 )
 def test_a_seed_that_failed_once(seed):
