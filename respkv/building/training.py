@@ -67,6 +67,11 @@ LOADS = (
     "SELECT 1; SET s# value EX 100; GET s#; HSET h# a 1; HGETALL h#; MULTI; INCR a#; INCR b#; EXEC",
 )
 """The commands of one round of each load. `|` separates clients, and `#` stands for the number of the round."""
+SHARDED_LOADS = (
+    "SET a value | SET b value | SET c value | GET d",
+    "GET a; GET b; INCR c#; SET l# a NX PX 900; MGET a b; MULTI; INCR {m}a; INCR {m}b; EXEC",
+)
+"""The same for a database 0 that is linearizable."""
 ROUNDS = 18
 SEEDS = (
     (Feature.SPREAD, Feature.REGIONS),
@@ -136,6 +141,10 @@ class Cluster:
         self._world.processes[3].start()
         self._rest()
 
+    def switch_to_shards(self) -> None:
+        self.run("FLUSHDB; CONFIG SET db0-consistency linearizable", rounds=1)
+        self._rest()
+
 
 def _commands(script: str) -> list[list[bytes]]:
     commands: list[list[bytes]] = [[]]
@@ -152,6 +161,9 @@ def _phases() -> Iterator[Callable[[], object]]:
     for load in LOADS:
         yield partial(cluster.run, load)
     yield cluster.grow
+    cluster.switch_to_shards()
+    for load in SHARDED_LOADS:
+        yield partial(cluster.run, load)
     for seed, features in enumerate(SEEDS, start=3):
         scenario = draw_without_stock(seed, forced=features, without=set(Feature).difference(features))
         yield partial(play, with_paging(scenario))
