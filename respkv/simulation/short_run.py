@@ -233,7 +233,7 @@ class ShortRun:
         world = self._world
         if world.scenario.features and (late := self._wait_for_hints()):
             return late
-        if unrest := world.wait(self._unrest, REST_S):
+        if unrest := world.wait_after_healing(self._unrest, REST_S):
             return f"not at rest {REST_S} s after everything was healed: {unrest}"
         self._encounters.aims = False
         # The keys of a long script whose client has lost its leader stay reserved for a while.
@@ -250,7 +250,7 @@ class ShortRun:
     def _wait_for_hints(self) -> str:
         """The few hints of a run have to arrive soon after all nodes are connected and have their data."""
         world = self._world
-        if world.wait(lambda: "" if world.is_connected() and world.is_whole() else "waiting", REST_S):
+        if world.wait_after_healing(lambda: "" if world.is_connected() and world.is_whole() else "waiting", REST_S):
             return f"not at rest {REST_S} s after everything was healed: {world.unrest()}"
         held = world.wait(lambda: " ".join(f"n{it.index}" for it, node in world.nodes() if node.hints.rows), HINTS_S)
         return held and f"{HINTS_S} s after all nodes were back, {held} still had hints"

@@ -130,6 +130,13 @@ class World:
             self.schedule.run_until(self.schedule.now + step_s)
         return obstacle
 
+    def wait_after_healing(self, find_obstacle: Callable[[], str], seconds: float) -> str:
+        """Wait like `wait`, but count the time from the end of the last aimed crash, if that is later."""
+        obstacle = self.wait(find_obstacle, seconds)
+        while obstacle and (left_s := self.restarted_at + seconds - self.schedule.now) > STEP_S:
+            obstacle = self.wait(find_obstacle, left_s)
+        return obstacle
+
     def end_slow_reads(self) -> None:
         """Let sections be read without delay, and wait for the turns that still read some.
 

@@ -5,6 +5,7 @@ import pytest
 from respkv.simulation.features import Feature
 from respkv.simulation.mixed_scenario import RING_CHANGES, draw_mixed
 from respkv.simulation.verdict import play
+from respkv.simulation.world import World
 
 
 def test_a_join_a_leave_and_a_replacement_are_each_drawn_with_every_feature():
@@ -29,3 +30,11 @@ def test_a_machine_that_dies_is_replaced_and_forgotten():
     assert verdict.violations == []
     for event in ("dies for ever", "is to leave", "is forgotten"):
         assert any(event in line for line in verdict.trace)
+
+
+def test_the_time_for_coming_to_rest_begins_anew_after_an_aimed_crash():
+    """A new node that restarts waits for a dead node for another minute, as in the paged seed 100399."""
+    world = World(draw_mixed(1))
+    world.schedule.after(5.0, lambda: world.start_again(world.processes[0], after_s=1.0))
+    assert world.wait_after_healing(lambda: "moving", 6.0) == "moving"
+    assert world.schedule.now == pytest.approx(12.0, abs=0.5)
