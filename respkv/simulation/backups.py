@@ -14,7 +14,7 @@ import msgspec
 
 from respkv.moments.coverage import Coverage
 from respkv.moments.recorder import REGULAR_S
-from respkv.moments.taking import READ_BYTES_MAX, Moment
+from respkv.moments.taking import BASE_S, READ_BYTES_MAX, Moment
 from respkv.simulation import cut_promises
 from respkv.simulation.archives import Archive
 from respkv.simulation.chains import Chains
@@ -182,6 +182,8 @@ def take_backup(reader: Reader) -> Generator[Wait, None, Snapshot | None]:
     """Do what `respkv backup` does. Returns None where that command would fail or start over."""
     world = reader.world
     began = world.schedule.now
+    # BEGIN may wait `BASE_S` for the bases, as long again for the builds, and then for the nodes to drop their shares.
+    reader.give_up_s = 3 * BASE_S
     reply = yield from _ask(reader, b"BEGIN")
     if not isinstance(reply, bytes):
         return None

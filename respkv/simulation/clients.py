@@ -304,6 +304,8 @@ class Reader(Connection):
     def __init__(self, world: World, process: Process, *, kind: str = "") -> None:
         super().__init__(world, process, History(), random.Random(0), kind=kind)
         self.uses_scripts = False
+        self.give_up_s = GIVE_UP_S
+        """How long a program waits for a reply."""
 
     def ask(self, *commands: list[bytes]) -> list[object]:
         schedule = self.world.schedule

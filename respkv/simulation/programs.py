@@ -9,7 +9,7 @@ import random
 from collections.abc import Callable, Generator, Iterator
 from typing import TypeAlias
 
-from respkv.simulation.clients import GIVE_UP_S, Reader
+from respkv.simulation.clients import Reader
 from respkv.simulation.cuts import Snapshot
 from respkv.simulation.history import Outcome, Request
 from respkv.simulation.process import Process
@@ -134,12 +134,12 @@ class Programs:
 
         def give_up() -> None:
             if last in reader.waiting:
-                self.world.trace.problems.append(f"no answer within {GIVE_UP_S} s: {reader.waiting[0]}")
+                self.world.trace.problems.append(f"no answer within {reader.give_up_s} s: {reader.waiting[0]}")
                 reader.close()
                 look()
 
         reader.on_replies, reader.on_closed = look, look
-        self.world.schedule.after(GIVE_UP_S, give_up)
+        self.world.schedule.after(reader.give_up_s, give_up)
 
 
 def send(reader: Reader, packet: Packet) -> Generator[Wait, None, list[Request]]:

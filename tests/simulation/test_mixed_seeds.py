@@ -159,6 +159,8 @@ def test_a_paged_seed_keeps_the_format_that_its_shards_need():
         100073,
         # An operator waited for the restart of an edited node whose machine had died for ever.
         100340,
+        # A backup waited in vain for the base of a slow disk, and then for the build of a dead node.
+        101019,
     ],
 )
 def test_a_seed_that_failed_once(seed):
