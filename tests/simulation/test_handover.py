@@ -13,6 +13,7 @@ import pytest
 
 from respkv.simulation.clients import Reader
 from respkv.simulation.history import Outcome
+from respkv.simulation.long_scripts import prolonged, ticking_clock
 from respkv.transport.steps import Pause
 from tests.simulation.scene import Scene, both_ways
 
@@ -194,9 +195,8 @@ def test_the_new_leader_waits_for_a_command_that_the_stopping_one_has_begun():
     assert (first.replies, second.replies) == ([1], [2])
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("change", ["stops", "returns"])
-def test_an_element_that_is_being_moved_is_not_popped_at_the_new_leader(change):
+def change_leader_during_a_move(change):
+    """Node 0 stops or returns while an LMOVE, which a cut delays, has reserved an element of one of its keys."""
     scene = Scene(nodes=5, directives={"request-timeout": "3000"})
     source = scene.key_of(primary=0)
     mover, receiver = sorted(set(range(5)) - {process.index for process in scene.world.primaries(source.encode())})
@@ -212,6 +212,26 @@ def test_an_element_that_is_being_moved_is_not_popped_at_the_new_leader(change):
     else:
         scene.process(0).terminate(restart_after_s=1000.0)
     scene.run(0.1)
+    return scene, source, (mover, receiver), moving
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("change", ["stops", "returns"])
+def test_a_long_script_is_not_held_while_the_handover_waits_for_reservations(change):
+    """The script had reserved its key, but could not copy it. So the script and the handover waited for each other."""
+    scene, source, (_, receiver), _ = change_leader_during_a_move(change)
+    for _, node in scene.world.nodes():
+        node.scripts.clock = ticking_clock()
+    client = Reader(scene.world, scene.process(receiver))
+    client.send([[b"EVAL", prolonged(SCRIPT.encode(), random.Random(1)), b"1", b"{%b}other" % source.encode()]])
+    scene.run(0.1)
+    assert client.replies == [1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("change", ["stops", "returns"])
+def test_an_element_that_is_being_moved_is_not_popped_at_the_new_leader(change):
+    scene, source, (mover, receiver), moving = change_leader_during_a_move(change)
     popping = scene.send(receiver, f"LPOP {source}")
     scene.run(0.1)
     scene.mend((mover, receiver))

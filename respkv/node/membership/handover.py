@@ -7,7 +7,7 @@ leader begins.
 Rule 1: The new leader begins when the former one has no unfinished command, no write without its quorum, and no
 reserved key.
 Rule 2: A reservation ends by further commands. So while there is one, the former leader runs all commands that cannot
-make another.
+make another. It also lets a long script copy its keys, because the script has usually reserved them already.
 Rule 3: A stopping node publishes that it stops only after rule 1 is met. It passes later commands to the new leader,
 which runs them even if it has not heard the news. Waits are sent back to their nodes once all agree, because they would
 outlast this process.
@@ -267,14 +267,17 @@ class Handover:
         job.sender = None
         if self._holds_wait(job):
             return True
-        if self._run_meanwhile is not None and not _reserves(job):
-            self._run_meanwhile(job)
-            return True
-        timeout_s = self._coordinator.request_timeout_s
-        self._held_until = min(
-            self._held_until, (job.held_since or self._turn.now) + timeout_s, job.write_by - timeout_s / 2
-        )
-        self._held.append(job)
+        run = None if _reserves(job) else self._run_meanwhile
+        # A new long script limits the wait like a held command, or a stream of them would never let it end.
+        if run is None or (job.words[0] == ISOLATE and job.words[-1] == COPY):
+            timeout_s = self._coordinator.request_timeout_s
+            self._held_until = min(
+                self._held_until, (job.held_since or self._turn.now) + timeout_s, job.write_by - timeout_s / 2
+            )
+        if run is None:
+            self._held.append(job)
+        else:
+            run(job)
         return True
 
     def _holds_wait(self, job: Job) -> bool:
@@ -370,8 +373,8 @@ class Handover:
 
 
 def _reserves(job: Job) -> bool:
-    """Return whether a command may begin a reservation."""
-    return job.words[0] in {RESERVE, MOVE} or (job.words[0] == ISOLATE and job.words[-1] == COPY)
+    """Return whether a command begins a reservation, other than that of a long script (rule 2)."""
+    return job.words[0] in {RESERVE, MOVE}
 
 
 def _end(job: Job, reply: bytes) -> None:
