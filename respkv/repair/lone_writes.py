@@ -5,7 +5,8 @@ W that was lowered on this node after it was cut off, by CONFIG SET or by a conn
 
 Rule 1: only records that were written since then are sent. Older ones may have been deleted, and their tombstones
 reaped. For the same reason a record of the first seconds needs a hint: the others may have had it.
-Rule 2: the data is set aside only when all live replicas have these records in their logs, and at least one.
+Rule 2: the data is set aside only when all live replicas have these records in their logs, and at least one. These
+are the replicas of this region, or those of the other regions if it has no other one.
 Rule 3: a node with an outdated directory does not know which of its records the others lack. It sends all of them, and
 the replicas drop those that may have been deleted (see `coordinator.old_copies`).
 """
@@ -65,7 +66,8 @@ class LoneWrites:
             return newest_stamp_of(record) >= (since if local.hints.is_held(key) else alone_since)
 
         def live_replicas(partition: int) -> list[NodeId]:
-            return sorted(local.live.usable().intersection(local.table.primaries(partition)) - {local.me})
+            near = set(local.table.primaries(partition)) - {local.me}
+            return sorted(local.live.usable().intersection(near or local.far_replicas(partition)))
 
         # Writes that have begun may still become hints.
         yield Pause(local.turn.now + local.coordinator.request_timeout_s)

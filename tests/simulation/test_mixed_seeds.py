@@ -129,6 +129,8 @@ def test_faults_begin_after_all_replicas_have_the_old_documents_of_a_linearizabl
         (82875, {"factors": (2, 3), "aims_crashes": True}),
         # The lag to a region began anew when the hint for a dead key was given up.
         (83597, {}),
+        # After N was lowered to 1, a marked node waited for ever to give its last writes to a replica of its region.
+        (101382, {}),
     ],
 )
 def test_a_paged_seed_that_failed_once(seed, changes):
