@@ -22,6 +22,7 @@ from respkv.config.settings import Settings
 TEXTS = st.text(st.characters(codec="utf-8", exclude_categories=["Cc", "Cs"]), max_size=20)
 SPECIAL = {
     "ring-size": st.integers(4, 14).map(lambda exponent: str(1 << exponent)),
+    "db0-shards": st.integers(0, 4).map(lambda exponent: str(1 << exponent)),
     "archive-url": st.sampled_from(["", "/mnt/an archive", "file:///mnt/archive", "s3://backups/shop"]),
     "dbfilename": st.sampled_from(["dump.rdb", "a b", "ä"]),
     "rename-command": st.just(""),  # CONFIG REWRITE does not write it.
