@@ -10,6 +10,7 @@ from dataclasses import replace
 from functools import partial
 
 from respkv.databases import SHARDED, linearizable_prefix
+from respkv.ids import NodeId
 from respkv.simulation.clients import GIVE_UP_S, Connection
 from respkv.simulation.copies import held_record
 from respkv.simulation.cuts import Snapshot
@@ -176,7 +177,7 @@ class LinearizableLoad:
         world, schedule = self.world, self.world.schedule
         probes = {key: self._writers(key) for key in self._probed}
         began = since = schedule.now
-        copies: set[Process] = set()
+        copies: set[NodeId] = set()
 
         def stalled() -> list[bytes]:
             return [key for key in probes if _last_success(probes[key]) < 0]
@@ -184,13 +185,12 @@ class LinearizableLoad:
         def is_waiting() -> bool:
             nonlocal since
             for key in probes if Feature.COPIES in world.scenario.features and world.nodes() else ():
-                replicas = world.primaries(self.prefix + key)
-                for each in replicas:
-                    if each.node is not None and each.node.rebuild.is_damaged:
-                        copies.add(each)
-                    elif each.node is not None and not each.node.rebuild.lacks_data:
-                        copies.discard(each)
-                if 2 * len(copies.intersection(replicas)) >= len(replicas):
+                for each, node in world.nodes():
+                    if node.rebuild.is_damaged:
+                        copies.add(each.me)
+                    elif not node.rebuild.lacks_data:
+                        copies.discard(each.me)
+                if any(2 * len(copies & each) >= len(each) for each in self._deciding_sets(key)):
                     since = schedule.now
             healed_at = max(began, world.restarted_at)
             counted_from = min(max(since, healed_at), healed_at + REBUILD_S)
@@ -199,6 +199,13 @@ class LinearizableLoad:
         world.wait(lambda: "none" * is_waiting(), NEVER)
         self._stop()
         return stalled()
+
+    def _deciding_sets(self, key: bytes) -> list[set[NodeId]]:
+        """Return the replica sets of which a write needs a majority. In the last stage of a move, there are two."""
+        world = self.world
+        ring = max([node.cluster.ring for _, node in world.nodes()], key=lambda each: each.epoch)
+        placement = ring.placements[ring.layout.partition(self.prefix + key)]
+        return [set(placement.present), set(placement.counting).difference(placement.dropped)]
 
     def _stop(self) -> None:
         for client in self._clients:
