@@ -42,6 +42,7 @@ NAMING_OTHERS = {
     "server/latency.py": "SLOWLOG leaves out other databases",
     "server/memory.py": "counts",
     "server/moments.py": "it needs all databases",
+    "transactions.py": "EXEC only looks at which databases its commands use, and each of them was checked when queued",
 }
 """The files of commands that can name a database other than the selected one, and why that is allowed."""
 
