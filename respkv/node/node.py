@@ -214,6 +214,8 @@ class Node(Wiring):
                 self.cluster.on_saved(arrival[1])
                 if arrival[1] == self.positions_file.name:
                     self.positions_file.saved()
+                elif arrival[1] == self.lowest_quorums.file.name:
+                    self.lowest_quorums.file.saved()
 
     def _give_way(self) -> None:
         """Do not use the id of this node any longer, because another running process has it, and precedes this one."""

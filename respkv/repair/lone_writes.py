@@ -46,7 +46,8 @@ class LoneWrites:
         if self._quorums.unheard_since and not self._is_running:
             self._is_running = True
             self._local.operations.start(self._hand_over(self._quorums.unheard_since), on_done=self._ended)
-        return not self._quorums.unheard_since
+        # The next start sets aside the data only if the file says that this is done.
+        return not self._quorums.unheard_since and self._quorums.file.is_saved
 
     def is_all_handed_over(self, takers: Callable[[int], list[NodeId]]) -> bool:
         """Return whether rule 3 is done. If not, begin to send the records of each partition to its `takers`."""

@@ -22,6 +22,7 @@ import msgspec
 
 from respkv.background.local_node import LocalNode
 from respkv.cluster import published
+from respkv.cluster.saved_file import SavedFile
 from respkv.config.shared_config import mark_of, quorums_among
 from respkv.databases import DATABASES
 from respkv.errors import PeerProtocolError
@@ -71,7 +72,7 @@ class LowestQuorums:
         self._local = local
         self._anti_entropy = anti_entropy
         self._chosen = chosen
-        self._save_file = save_file
+        self.file = SavedFile(LOWEST_QUORUMS_FILE, save_file)
         self._look_at = 0.0
         self._configured = 0
         """The lowest W of any database, or 0 while this node belongs to no cluster."""
@@ -209,4 +210,4 @@ class LowestQuorums:
         content = _encode(LowestQuorumsFile(self._lowest, self.unheard_since))
         if self._saved not in {None, content}:
             self._saved = content
-            self._save_file(LOWEST_QUORUMS_FILE, content)
+            self.file.write(content)

@@ -139,6 +139,12 @@ def test_a_paged_seed_that_failed_once(seed, changes):
 
 
 @pytest.mark.slow
+def test_a_marked_node_saves_that_it_has_handed_over_before_it_restarts():
+    """In this seed, a node that has left had nothing to hand over. It restarted in the same turn, again and again."""
+    played(101860, without=())
+
+
+@pytest.mark.slow
 def test_a_restore_lacks_the_fields_of_a_discarded_hash():
     """In this seed, a base has fields of a hash that expires in one region while the other one goes on writing it."""
     played(85164)
