@@ -19,6 +19,8 @@ from respkv.simulation.programs import Program, Programs, Wait, send
 from respkv.simulation.world import EARLY_S
 
 RETRY_S: Final = 0.25
+STUCK_S: Final = 15.0
+"""If a move still waits so long after the load, the operator does what `respkv status` advises: cancel, then leave."""
 
 
 class Replacement(Programs):
@@ -42,17 +44,20 @@ class Replacement(Programs):
         world.trace.note(f"n{dead.index} dies for ever")
         dead.lose()
         dead.wipes.append(world.schedule.now)
+        stuck_at = world.schedule.now + STUCK_S
         while not all(_has_forgotten(process, dead=dead) for process in world.present):
             yield RETRY_S
+            stuck_at = stuck_at if self.is_over else world.schedule.now + STUCK_S
             if world.nodes():
-                yield from self._advance(dead, through=self.rng.choice(world.nodes())[0])
+                through = self.rng.choice(world.nodes())[0]
+                yield from self._advance(dead, through=through, may_cancel=world.schedule.now >= stuck_at)
 
     def _can_lose_machine(self) -> bool:
         """Return False while a node with a copied directory has no vote. Two lost votes of three are no majority."""
         world = self.world
         return Feature.COPIES not in world.scenario.features or all(map(_has_vote, world.present))
 
-    def _advance(self, dead: Process, *, through: Process) -> Program:
+    def _advance(self, dead: Process, *, through: Process, may_cancel: bool) -> Program:
         """Send the command that is due, judged by what one node would report to `respkv status`."""
         node, successor, name = through.node, self.world.processes[-1].me, dead.me.encode()
         assert node is not None
@@ -61,6 +66,10 @@ class Replacement(Programs):
             return
         if dead.me not in ring.active:
             yield from self._ask(through, b"FORGET", name)
+        elif may_cancel and ring.stage and ring.members[ring.places[dead.me]].weight:
+            yield from self._ask(through, b"CANCEL")
+        elif may_cancel and successor in ring.places and not ring.members[ring.places[successor]].weight:
+            yield from self._ask(through, b"WEIGHT", successor.encode(), b"1")
         elif ring.members[ring.places[dead.me]].weight and successor in ring.places:
             is_up = successor == through.me or node.membership.state_of(successor) is MemberState.UP
             if is_up and isinstance(plan := (yield from self._ask(through, b"LEAVE", name, b"PLAN")), bytes):
