@@ -94,7 +94,13 @@ class Backups(Programs):
         moment, began = archive.now() if archive else 0, world.schedule.now
         # The backup makes all logs reach beyond that moment.
         snapshots = [self.back_up(self.rng.choice(world.gateways()))]
-        snapshots += [archive.restore(moment, began=began)] if archive else []
+        if archive is not None:
+            if (restored := archive.restore(moment, began=began)) is None:
+                # The moment can come from the faster clock of a node that has left, and takes no part in a backup.
+                world.schedule.run_until(world.schedule.now + world.skew_s())
+                self.back_up(self.rng.choice(world.gateways()))
+                restored = archive.restore(moment, began=began)
+            snapshots.append(restored)
         until_ms = world.furthest_wall_ms()
         for snapshot in snapshots:
             if snapshot is None or snapshot.cut.missing:

@@ -373,9 +373,15 @@ class Process(Machine):
         arrivals, self._mail = mail[:MAIL_PER_TURN_MAX], mail[MAIL_PER_TURN_MAX:]
         faults, incarnation = self.section_faults, self.incarnation
         taken = arrivals + faults.arrivals(node) if faults is not None and arrivals else arrivals
+        if faults is not None:
+            faults.has_ended_process = False
         try:
             departures = node.turn(now + self.monotonic_offset, self.clock.read(now), taken)
         except ProcessDied:
+            return
+        if faults is not None and faults.has_ended_process:
+            # A real process exits inside the read. Here a `finally` may have failed on the half-done command, and its
+            # error has replaced ProcessDied.
             return
         assert self.is_running(incarnation), "the node has caught the end of its process"
         self.busy_until = now + self._rng.uniform(*self._scenario.turn_s)

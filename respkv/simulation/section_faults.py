@@ -46,6 +46,8 @@ class SectionFaults:
         self.wants_pages = False
         """Whether the node is to switch the cluster to the format in which sections can leave memory."""
         self.failures_count = 0
+        self.has_ended_process = False
+        """Whether a failed read has ended the process in this turn."""
         self.crashes_count = 0
         self._has_failed = False
         self._read_s = 0.0
@@ -90,6 +92,7 @@ class SectionFaults:
     def _on_failure(self, error: StorageError) -> None:
         if isinstance(error, DamageError):
             self._report(str(error))
+        self.has_ended_process = True
         self._die()
         raise ProcessDied
 
