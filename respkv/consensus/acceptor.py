@@ -140,8 +140,8 @@ class Acceptor:
         if (kind is Kind.CANVASS or kind is Kind.PROMISE) and ballot != promised:
             if table.first_live[home] != source:
                 return Answer(Verdict.OTHER_LEADER)
-            # The next shards use the same hidden keys on other replicas. Their ballots are above all from before the
-            # seal, but a later one could be higher, and its proposal would then replace theirs in a repair or a backup.
+            # The next shards use the same hidden keys on other replicas. A ballot granted after the seal could be
+            # higher than theirs, and its proposal would then replace their proposals in a repair or a backup.
             if group >= DATABASES and self._coordinator.writes.is_sealed(0):
                 return Answer(Verdict.UNABLE)
         return Answer(Verdict.OUTBID, self.promise(group)) if ballot < promised else None

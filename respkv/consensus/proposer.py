@@ -99,7 +99,7 @@ class Proposer:
         yield Request(Kind.CONFIRM, self._promise)
 
     def unknown(self, keys: Iterable[bytes], *, sharers_count: int = 1) -> list[bytes]:
-        """Return the keys about which a majority has to be asked. So many proposers share `KNOWN_BYTES_MAX`."""
+        """Return the keys about which a majority has to be asked. `sharers_count` proposers share the limit."""
         if self._known_bytes * sharers_count > KNOWN_BYTES_MAX:
             self._forget_keys()
         return [key for key in keys if key not in self.known]

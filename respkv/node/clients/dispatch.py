@@ -221,8 +221,8 @@ class Dispatcher:
     def users_of(self, command: Command, words: list[bytes], keys: list[bytes]) -> dict[bytes, str]:
         """Return who uses each key of a command, as in `ReplyQueue.busy`."""
         if _are_linearizable(command, keys):
-            # A connection's commands on such a database keep their order, whatever their keys are, or in shards on
-            # each slot. Only those of one turn travel together. A later one could take another way, and overtake them
+            # A connection's commands on such a database keep their order. In shards, that holds within each slot.
+            # Only the commands of one turn travel together. A later command could take another way, and overtake them
             # while the leader changes.
             if len(keys) > 1 and is_sharded(keys[0]) and not self._are_together(keys):
                 return {self.order_of(key): ONE_COMMAND for key in keys}
