@@ -34,4 +34,4 @@ Imports go down only. Packages on one line do not import each other.
 
 from __future__ import annotations
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"

@@ -15,6 +15,7 @@ FORMAT_4 = "63374665"
 FORMAT_5 = "57dd2b3f"
 FORMAT_6 = "7f6c948d"
 FORMAT_7 = "71d0f787"
+FORMAT_8 = "da8ed6e6"
 
 
 def has_commit(commit: str) -> bool:
