@@ -41,6 +41,13 @@ class SyncOptions(NamedTuple):
 NO_SYNC_OPTIONS: Final = SyncOptions()
 
 
+class Credentials(NamedTuple):
+    """What a client has presented to log in."""
+
+    password: bytes | None = None
+    certificate_names: tuple[bytes, ...] = ()
+
+
 class Client(ReplyQueue):
     """A client connection: what commands show and change of it."""
 
@@ -58,6 +65,7 @@ class Client(ReplyQueue):
         "closing",
         "contexts",
         "created",
+        "early_credentials",
         "has_ended",
         "has_hung_up",
         "held",
@@ -100,6 +108,8 @@ class Client(ReplyQueue):
     blocked_until: float
     waits: list[Wait]
     """While `unblock` is set: the command, its deadline, and what it asks of the leaders."""
+    early_credentials: Credentials | None
+    """Set until this node knows the users of its cluster, and has checked the login against them."""
     was_idle: bool
     """Whether its last pop with several leaders found all keys empty."""
 
@@ -114,10 +124,11 @@ class Client(ReplyQueue):
         self.prefix = SPREAD
         """What stands before the stored keys of its database (see `databases`)."""
         self.resp = 2
-        self.authenticated = self.readonly = False
+        self.authenticated = self.readonly = self.was_idle = False
         self.no_touch = False
         """Whether its commands do not count as uses of their keys (CLIENT NO-TOUCH)."""
         self.user = DEFAULT_USER
+        self.early_credentials = None
         self.is_restricted = False
         """Whether there is anything that the user may not do. Then each command is checked."""
         self.reply_mode = "on"
@@ -146,7 +157,6 @@ class Client(ReplyQueue):
         """How it is told of changes to keys that it has read, or None."""
         self.unblock: Callable[[bytes], None] | None = None
         """While a command like BLPOP waits: ends it with this reply. An empty one means that the client is gone."""
-        self.was_idle = False
         self.closing = self.is_dismissed = False
         """Whether the connection is closed after the replies that are pending, and whether that is because the node
         stops."""

@@ -338,6 +338,7 @@ def test_a_fresh_node_belongs_to_a_cluster_only_once_its_ring_is_saved() -> None
     """Otherwise a crash could leave acknowledged keys in a directory that belongs to no cluster."""
     node = build(Startup(ME, settings=Settings(), files={}), {}, listed=[])
     ring = first_ring([Member(ME.node), Member(FORMER.node)], ring_size=node.cluster.ring.size)
+    node.cluster.adopt(shared_config.founding_config(Settings(), {}))
     for _ in range(2):
         node.cluster.on_ring(FORMER.node, 0, ring.encoded)
     saves = node.turn(0.0, 1, []).saves

@@ -12,9 +12,10 @@ from respkv.commands.shared.options import options_in
 from respkv.commands.shared.version import EARLIER_IN_HELLO, redis_version
 from respkv.databases import database_of
 from respkv.engine.acl import change_user, note_refusal
-from respkv.engine.client import NO_SYNC_OPTIONS
+from respkv.engine.client import NO_SYNC_OPTIONS, Credentials
 from respkv.engine.context import Request
 from respkv.engine.declare import at_leader, command, keyless_command
+from respkv.engine.early_logins import note_login
 from respkv.engine.read_contexts import CausalContexts
 from respkv.engine.users import DEFAULT
 from respkv.errors import ArgumentCountError, ClientError, RefusalError, SyntaxProblemError, as_text
@@ -122,6 +123,9 @@ def auth(request: Request) -> bytes:
     match request.words[1:]:
         case [password]:
             if not request.context.users.default.needs_password:
+                if request.connection.user.name == DEFAULT:
+                    # Clients such as redis-cli go on after this error, and the cluster may ask for this password.
+                    note_login(request.context, request.connection, Credentials(password=password))
                 raise ClientError(
                     "AUTH <password> called without any password configured for the default user. "
                     "Are you sure your configuration is correct?"
@@ -141,6 +145,7 @@ def _authenticate(request: Request, name: bytes, password: bytes) -> None:
         note_refusal(request.context, "auth", request.words[0], user=name, client=request.connection)
         raise ClientError("invalid username-password pair or user is disabled.", code="WRONGPASS")
     change_user(request.context, request.connection, user)
+    note_login(request.context, request.connection, Credentials(password=password))
 
 
 @command("QUIT", arity=-1, flags=_OPENING, group="connection", immediate=True, for_subscribers=True)
@@ -170,6 +175,7 @@ def reset(request: Request) -> bytes:
     client.sync_options = NO_SYNC_OPTIONS
     users = request.context.users
     client.set_user(users.default, authenticated=users.is_open)
+    note_login(request.context, client, Credentials())
     return RESET
 
 

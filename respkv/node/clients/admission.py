@@ -8,6 +8,8 @@ from typing import Final
 from respkv.commands.cluster.masters import serves_any
 from respkv.config.founders import is_unix_address
 from respkv.engine.certificate_login import user_of_certificate
+from respkv.engine.client import Credentials
+from respkv.engine.early_logins import note_login
 from respkv.engine.modes import PortMode
 from respkv.node.clients.dispatch import DISMISSED, Dispatcher
 from respkv.node.clients.session import Session
@@ -73,6 +75,7 @@ class Admission:
         session.set_user(users.default, authenticated=users.is_open)
         if names and (user := user_of_certificate(self._dispatcher.context, session, names)) is not None:
             session.set_user(user)
+        note_login(self._dispatcher.context, session, Credentials(certificate_names=names))
         self.clients[client_id] = session
 
     def follow_ring(self) -> None:

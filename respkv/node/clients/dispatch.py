@@ -11,6 +11,7 @@ from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import BLIND_WRITES, ONE_COMMAND, READS, ReplySlot
 from respkv.databases import is_linearizable, is_sharded, is_together, prefix_of
 from respkv.engine.context import Context, Request
+from respkv.engine.early_logins import guarded
 from respkv.engine.forwarding import Forwarding
 from respkv.engine.monitor import asking_for_calls, show, show_calls
 from respkv.engine.plans.cross_partition import joined
@@ -366,6 +367,8 @@ class Dispatcher:
         self, command: Command, request: Request, steps: Steps, session: ScheduledClient, *, written: Collection[int]
     ) -> ReplySlot:
         waiting = _Waiting(self, command, request.words, session)
+        if not self.context.users.knows_cluster:
+            steps = guarded(self.context, session.subject, steps)
         self.context.operations.start(steps, on_done=waiting.end, quorum=request.quorum, client=request.client)
         if written:
             self._note_writing(waiting, written)
