@@ -10,10 +10,12 @@
 `status_warnings`   has its warnings and notes
 `link_warnings`     has those about an unfinished change of the password, the secret, TLS or certificates
 `machine_warnings`  has those about copies that share a machine
+`directive_warnings`  has those about `hold-format`, and files that ask for a linearizable database
 `ready`             declares the command that says whether clients should be sent to a node
 `probe`             runs that command, without libraries
 `probe_target`      finds the node that the probe asks
 `probe_connection`  asks that node
+`next_restart`      runs `ready --wait`, which asks all nodes whether one more may be restarted
 `console/`          serves a page that shows the cluster, and metrics for Prometheus
 `key`               shows where a key is stored and what each replica holds
 `top_keys`          shows the hot and the large keys

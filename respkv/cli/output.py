@@ -112,6 +112,10 @@ def warning(sentence: str) -> Text:
     return Text(f"[WARN] {sentence}", style="yellow")
 
 
+def is_warning(line: Text) -> bool:
+    return line.plain.startswith("[WARN] ")
+
+
 def new_table(left: Iterable[str], right: Iterable[str]) -> Table:
     """Return an empty table with these titles above texts and above numbers."""
     table = _PlainTable(box=None, pad_edge=False, header_style="bold")

@@ -1,7 +1,8 @@
 """Runs `respkv ready`, the probe of Kubernetes, Docker and load balancers.
 
 Rule 1: it runs every few seconds beside a node, so it imports no library, and little of respkv. typer and redis-py
-take several times as long as all the rest. Only the help and mistakes in the options are left to `app`.
+take several times as long as all the rest. Only the help, `--wait` and mistakes in the options are left
+to `app`.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from respkv.cli.probe_connection import NoAnswerError, ProbeConnection
-from respkv.cli.probe_target import is_port, target_of
+from respkv.cli.probe_target import Target, is_port, target_of
 from respkv.client.replies import pairs_of, service_of, why_not_ready
 from respkv.config.quoting import printable_lines
 from respkv.errors import RespkvError
@@ -68,14 +69,19 @@ def _ask(options: Mapping[str, str]) -> str:
     target = target_of(options)
     connection = ProbeConnection(target)
     try:
-        connection.log_in()
-        fields = pairs_of(connection.execute_command("INFO", "respkv", "quorum", "sentinel"))
-        if "sentinel_masters" in fields:
-            raise RespkvError(f"{target} is a sentinel-port; ask a port on which the node serves data")
-        if "respkv_rebuilding" not in fields:
-            raise RespkvError(f"{target} is no node of respkv")
-        return why_not_ready(fields | service_of(connection))
+        return why_not_ready(fields_of(connection, target))
     except (ValueError, LookupError) as error:
         raise connection.strange(repr(error)) from None
     finally:
         connection.close()
+
+
+def fields_of(connection: ProbeConnection, target: Target) -> dict[str, str]:
+    """Log in, and return the fields that `why_not_ready` judges."""
+    connection.log_in()
+    fields = pairs_of(connection.execute_command("INFO", "respkv", "quorum", "sentinel"))
+    if "sentinel_masters" in fields:
+        raise RespkvError(f"{target} is a sentinel-port; ask a port on which the node serves data")
+    if "respkv_rebuilding" not in fields:
+        raise RespkvError(f"{target} is no node of respkv")
+    return fields | service_of(connection)

@@ -22,7 +22,11 @@ class NoAnswerError(RespkvError):
     """The node gave no answer that can be used."""
 
 
-class _CommandRefusedError(NoAnswerError):
+class PasswordRefusedError(NoAnswerError):
+    """The node has refused the login, or needs one."""
+
+
+class CommandRefusedError(NoAnswerError):
     """The node has answered with an error. The connection is still usable."""
 
 
@@ -52,7 +56,7 @@ class ProbeConnection:
         elif self._target.password:
             self.execute_command("AUTH", self._target.password)
         # This makes a shard port or a standalone port answer like `port`. Redis and older nodes lack the command.
-        with suppress(_CommandRefusedError):
+        with suppress(CommandRefusedError):
             self.execute_command("RESPKV", "REDIRECT", "NO")
 
     def execute_command(self, *words: str) -> bytes:
@@ -87,11 +91,12 @@ class ProbeConnection:
     def _refused(self, error: str) -> NoAnswerError:
         code, _, text = error.partition(" ")
         if error.startswith(_OF_PASSWORDS):
-            return NoAnswerError(password_refusal(text, server=str(self._target), advice=self._target.password_advice))
+            advice = self._target.password_advice
+            return PasswordRefusedError(password_refusal(text, server=str(self._target), advice=advice))
         if error.startswith(_OF_CONNECTIONS):
             return self._silent(text)
         refusal = refusal_of(text if code in {"ERR", "NOPERM"} else error)
-        return _CommandRefusedError(f"{self._target} answered: {refusal}")
+        return CommandRefusedError(f"{self._target} answered: {refusal}")
 
     def _silent(self, why: str) -> NoAnswerError:
         return NoAnswerError(f"no answer from {self._target}: {with_tls_advice(why, has_tls=self._target.has_tls)}")

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 from typing import Annotated
 
 import typer
 
-from respkv.cli.probe import run_probe
+from respkv.cli.next_restart import wait_for_next_restart
+from respkv.cli.probe import OPTIONS, run_probe
 from respkv.client.connection import Address
 from respkv.config.conf_file import settings_in
 from respkv.server.config_file import read_files
@@ -40,6 +42,19 @@ def check_ready(
             "files for TLS, and requirepass.",
         ),
     ] = None,
+    *,
+    wait: Annotated[
+        bool,
+        typer.Option(
+            "--wait",
+            help="Wait until the next node may be restarted: all nodes are ready, count each other for quorums, and "
+            "lack no writes.",
+        ),
+    ] = False,
+    timeout_s: Annotated[
+        int | None,
+        typer.Option("--timeout", metavar="SECONDS", min=0, help="With --wait: give up after this time."),
+    ] = None,
 ) -> int:
     """Check whether this node serves clients: it belongs to a cluster, has its data, and reaches quorums.
 
@@ -52,4 +67,9 @@ def check_ready(
     del address, conf
     sources = {name: context.get_parameter_source(name) for name in context.params}
     given = {name: context.params[name] for name, source in sources.items() if source and source.name != "DEFAULT"}
-    return run_probe({name: str(value) for name, value in given.items() if value is not False})
+    options = {name: str(value) for name, value in given.items() if name in OPTIONS and value is not False}
+    if wait:
+        return wait_for_next_restart(options, timeout_s=math.inf if timeout_s is None else timeout_s)
+    if timeout_s is not None:
+        raise typer.BadParameter("it needs --wait", param_hint="--timeout")
+    return run_probe(options)

@@ -14,7 +14,10 @@ from respkv.cli.output import (
     EXIT_OK,
     EXIT_PROBLEM,
     JsonOption,
+    addressed,
     addressed_parts,
+    complain,
+    is_warning,
     new_table,
     print_json,
     print_parts,
@@ -37,6 +40,9 @@ def show_status(
     with_shards: Annotated[
         bool, typer.Option("--shards", help="Also list the shards of database 0, with slots, leader and replicas.")
     ] = False,
+    is_strict: Annotated[
+        bool, typer.Option("--strict", help="Exit with 1 if there is any warning. With --json, print those to stderr.")
+    ] = False,
     as_json: JsonOption = False,
 ) -> int:
     """Show each node: state, share of the ring, keys, bytes, hints stored for it, phi, uptime, release and archive.
@@ -45,17 +51,21 @@ def show_status(
     With several regions, another one has their copies, keys, and the lag of their writes on the way to each other one.
     Then follow how many failures each database survives, memory, indexes, and the times that can be restored.
 
-    Exit code 0: all nodes are up; 1: some are not, or an internal error repeats on one; 2: the node did not answer.
+    Exit code 0: all nodes are up; 1: some are not, an internal error repeats on one, or --strict has found a warning;
+    2: the node did not answer.
     """
     with explained(address), connect(address) as client:
         status = report_of(client, Status, "STATUS")
+    alarms = [line.plain for line in warnings(status) if is_warning(line)] if is_strict else []
     if as_json:
         print_json(status)
+        for line in alarms:
+            complain(addressed(line, address))
     else:
         listed = shard_table(status) if with_shards else []
         tables = table(status), *regions(status), *databases(status), *listed, *summary_lines(status)
         print_parts(headline(status), *tables, *addressed_parts(warnings(status), address), *release_notes(status))
-    return exit_code(status)
+    return EXIT_PROBLEM if alarms else exit_code(status)
 
 
 def exit_code(status: Status) -> int:

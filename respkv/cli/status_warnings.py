@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 from rich.text import Text
 
+from respkv.cli.directive_warnings import consistency_warnings, hold_notes
 from respkv.cli.link_warnings import link_warnings
 from respkv.cli.machine_warnings import machine_warnings
 from respkv.cli.output import warning
@@ -199,6 +200,7 @@ def warnings(status: Status) -> list[Text]:
     lines += dead_key_warnings(status, down) + refusal_warnings(status) + internal_error_warnings(status)
     lines += archive_warnings(status) + memory_and_index_warnings(status)
     lines += link_warnings(status) + machine_warnings(status) + cleanup_notes(status)
+    lines += consistency_warnings(status) + hold_notes(status)
     if status.cluster.problem:
         # Nodes of 0.6.0 advise `recover` and `found`.
         lines.append(warning(UNSAFE_ADVICE.sub(IF_GONE, status.cluster.problem)))

@@ -105,8 +105,10 @@ MEMORY_FULL = "memory_full"
 MEMORY_EXCEEDED = "memory_exceeded"
 """1 while its process takes more memory than `config.memory` allows. Missing as long as it never did."""
 UNFINISHED = "unfinished"
-"""WORD,WORD,...: the changes of its links that wait for another step: `secret`, `tls` and `renewal`. Missing as long as
-there never was one."""
+"""WORD,WORD,...: the changes that wait for another step. Those of its links are `secret`, `tls` and `renewal`. `hold`
+stands for `hold-format`. `dbN` and `shards=COUNT` are the linearizable databases and the shards that its file asks for
+and the ring lacks. Readers ignore words that they do not know. Missing as long as there never was one."""
+HOLD = "hold"
 PROTECTION = "protection"
 """WORD,WORD: `password` if only its own `requirepass` protects it, and `rewrite` if a changed password, secret or
 `tls-cluster` is not in its file. Missing as long as neither was true."""
@@ -124,6 +126,8 @@ OVERVIEW = "overview"
 RANKS = "ranks"
 """DATABASE:RANK,...: see `cluster.ranks`. Missing until the node first steps down. Release 0.6.0 ignores it."""
 ID_DIGITS = 8
+GOSSIP_S = 5.0
+"""All nodes learn a published value within this time."""
 
 
 class Archive(NamedTuple):
@@ -166,6 +170,21 @@ def encode_dead_keys(dead: DeadKeys) -> str:
 def decode_dead_keys(text: object) -> DeadKeys | None:
     numbers = decode_numbers(text, count=3)
     return None if numbers is None else DeadKeys(numbers[0], numbers[1], numbers[2] - 1 if numbers[2] else None)
+
+
+def holds_format(unfinished: object) -> bool:
+    return isinstance(unfinished, str) and HOLD in unfinished.split(",")
+
+
+def encode_unmet(databases: Iterable[int], *, shards: int) -> list[str]:
+    """Return the words of UNFINISHED for what a file asks for in vain. `shards` of 0 is left out."""
+    return [f"db{number}" for number in sorted(databases)] + ([f"shards={shards}"] if shards else [])
+
+
+def decode_unmet(unfinished: str) -> tuple[set[int], int]:
+    words = unfinished.split(",")
+    counts = [decode_numbers(word.removeprefix("shards="), count=1) for word in words if word.startswith("shards=")]
+    return {number for number in range(DATABASES) if f"db{number}" in words}, next(filter(None, counts), [0])[0]
 
 
 def machines_of(membership: Membership, nodes: Iterable[NodeId]) -> dict[NodeId, str]:

@@ -11,6 +11,8 @@ returned.
 Rule 2: gossip only tells whether a switch is worth trying, because a node may have gone back since. The marks decide.
 Rule 3: a mark holds until the next ring. If that has the old format, the switch has failed, and the node can go back.
 So a node whose mark stays unused has such a ring chosen.
+Rule 4: a node with `hold-format` refuses the mark. That also stops a switch that an earlier release begins, which does
+not know the directive.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from typing import Any, Final, NamedTuple
 
 from respkv import __version__, formats
 from respkv.cluster import published
+from respkv.cluster.advice import LIFT_HOLD
 from respkv.cluster.gossip import Membership
 from respkv.cluster.members import MemberState, MemberView
 from respkv.cluster.ring_paxos import RingChangedError, RingPaxos
@@ -49,6 +52,7 @@ NAMED_MAX = 10
 """How many nodes an error names."""
 
 _OTHER_RING = b"-ERR this node knows another ring\r\n"
+_HELD = b"-ERR this node has hold-format\r\n"
 
 
 class Release(NamedTuple):
@@ -75,6 +79,10 @@ def _name(member: MemberView) -> str:
 def _some(texts: list[str]) -> str:
     more = len(texts) - NAMED_MAX
     return ", ".join(texts[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
+
+
+def _held_by(members: list[MemberView]) -> str:
+    return f"the switch is held by hold-format on {_some(sorted(map(_name, members)))}. {LIFT_HOLD}"
 
 
 class Upgrades(formats.Features):
@@ -207,9 +215,11 @@ class Upgrades(formats.Features):
     def _obstacle(self, number: int) -> str:
         if not self._cluster.is_founded:
             return "this node belongs to no cluster yet"
-        behind, away, left = [], [], []
+        behind, away, left, holders = [], [], [], []
         for member in sorted(self._membership.members(self._cluster.turn.now), key=lambda member: member.address.node):
             version, newest = release_of(member)
+            if published.holds_format(member.application.get(published.UNFINISHED)):
+                holders.append(member)
             if newest >= number and member.state is MemberState.UP:
                 continue
             if member.address.node in self._cluster.members - self._cluster.ring.active:
@@ -223,6 +233,8 @@ class Upgrades(formats.Features):
             problems.append(f"these nodes are away and must be started, or removed from the cluster: {_some(away)}")
         if left:
             problems.append(f"these nodes have left and must be forgotten (respkv forget): {_some(left)}")
+        if holders:
+            problems.append(_held_by(holders))
         return "; ".join(problems)
 
     def ask_who_reads(
@@ -279,6 +291,8 @@ class Upgrades(formats.Features):
         members = [
             member for member in self._membership.members(self._cluster.turn.now) if member.address.node in failed
         ]
+        if holders := [member for member in members if failed[member.address.node] == _HELD]:
+            raise ClientError(_held_by(holders))
         problem = f"these nodes did not confirm that they read it: {_some(sorted(map(_name, members)))}"
         raise (RingChangedError if set(failed.values()) == {_OTHER_RING} else ClientError)(problem)
 
@@ -292,6 +306,9 @@ class Upgrades(formats.Features):
             raise ClientError(f"this node reads formats up to {self.newest}")
         if epoch != cluster.ring.epoch or not cluster.is_founded or cluster.is_leaving:
             request.answer(_OTHER_RING)
+            return
+        if cluster.settings.hold_format:
+            request.answer(_HELD)
             return
         self._give_up_at = cluster.turn.now + UNUSED_MARK_S
         cluster.mark_directory(number, then=lambda: request.answer(OK))

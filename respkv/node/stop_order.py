@@ -16,11 +16,10 @@ from typing import Final
 
 from respkv.background.local_node import LocalNode
 from respkv.cluster import published
+from respkv.cluster.published import GOSSIP_S
 from respkv.ids import NodeId
 from respkv.transport.steps import Pause, Steps
 
-GOSSIP_S: Final = 5.0
-"""All nodes learn a published value within this time."""
 LOOK_S: Final = 0.25
 REMINDER_S: Final = 60.0
 """How often the log repeats why the node waits."""

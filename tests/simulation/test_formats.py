@@ -288,3 +288,23 @@ def test_the_higher_version_of_redis_is_named_only_while_all_members_have_its_co
     scene.process(2).kill()
     scene.run(10.0)
     assert versions(scene, 0) == ("8.4.0", "8.4.0")
+
+
+def test_a_hold_refuses_commands_and_marks_nothing_until_it_is_lifted(monkeypatch):
+    scene = Scene(first_format=4)
+    assert scene.ask(2, "CONFIG SET hold-format yes") == [b"OK"]
+    scene.run(0.1)
+    held = f"but the switch is held by hold-format on {scene.process(2).me[:8]} at "
+    for index in range(3):
+        *replies, refusal = scene.ask(index, f"SETBIT b {index} 1", f"PFADD p {index}", "JSON.SET d $ 1")
+        assert replies == [0, 1]
+        assert f"needs format 7, {held}" in str(refusal)
+    scene.run(3.0)
+    assert (marks(scene), scene.node(0).cluster.ring.epoch) == ([4] * 3, 1)
+    with monkeypatch.context() as stale_gossip:
+        stale_gossip.setattr(scene.node(0).upgrades, "_obstacle", lambda _: "")
+        assert held in str(scene.ask(0, "RESPKV FORMAT 5"))
+    scene.wait_until(lambda: marks(scene) == [4] * 3)
+    assert scene.ask(2, "CONFIG SET hold-format no") == [b"OK"]
+    scene.run(0.1)
+    assert scene.ask(0, "JSON.SET d $ 1") == [b"OK"]

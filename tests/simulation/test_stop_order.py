@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from respkv.cluster.published import GOSSIP_S
 from respkv.node import turns
-from respkv.node.stop_order import GOSSIP_S
 from tests.simulation.scene import Scene
 
 pytestmark = pytest.mark.slow

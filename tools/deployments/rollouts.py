@@ -7,7 +7,7 @@ import signal
 from contextlib import ExitStack
 from typing import Any
 
-from respkv.node.stop_order import GOSSIP_S
+from respkv.cluster.published import GOSSIP_S
 from tools.chart import CHART, render
 from tools.cluster.harness import Cluster
 from tools.deployments.checks import Workspace, attempt, expect, run

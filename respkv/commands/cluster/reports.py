@@ -170,6 +170,8 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     """Whether it must set its data aside when it returns."""
     behind: bool = False
     """Whether it is known to lack writes: hints wait for it, or it got none and has not been repaired since."""
+    cannot_reach: list[str] = []
+    """The names of the members that it says it cannot reach. Nodes before release 0.8.0 do not report this."""
     resize: str = ""
     """How far it is with a change of N: a percentage, or `done`."""
     standing: str = "member"

@@ -15,6 +15,7 @@ from respkv.cluster.members import MemberState, MemberView
 from respkv.cluster.published import (
     ARCHIVE,
     ARCHIVE_ROLE,
+    AWAY,
     BYTES,
     CLEANED_KEYS,
     DEAD_KEYS,
@@ -124,6 +125,7 @@ def _describe_nodes(request: Request, members: dict[NodeId, MemberView]) -> list
                 disk_left_s=dead.disk_left_s if dead else None,
                 must_rebuild=bool(mark_of(context.cluster.config, node)),
                 behind=node in behind,
+                cannot_reach=[name for name in str(published.get(AWAY, "")).split(",") if name],
                 standing=standing[node],
                 resize=legacy_fields.resize_of(context, node),
                 release=release.version or None,

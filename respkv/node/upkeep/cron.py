@@ -67,6 +67,7 @@ class Cron:
         """`announce` applies what was published to the routes, and tells all nodes."""
         coordinator = local.coordinator
         self._me = coordinator.me
+        self._cluster = local.cluster
         self._deadlines = coordinator.deadlines
         self._facts = facts
         self._slow_events = slow_events
@@ -147,8 +148,16 @@ class Cron:
         self._publish_unless_empty(published.MEMORY_FULL, 1 if self._store.elements.is_full else 0)
         is_exceeded = 0 < resident_bytes_max_of(self._settings, self._facts) < self._facts.get("rss_bytes", 0)
         self._publish_unless_empty(published.MEMORY_EXCEEDED, 1 if is_exceeded else 0)
-        unfinished = unfinished_changes(self._settings, links_not_renewed=self._facts.get("links_not_renewed", 0))
-        self._publish_unless_empty(published.UNFINISHED, unfinished)
+        self.publish_unfinished()
+
+    def publish_unfinished(self) -> None:
+        """Tell all nodes at once, so that a lifted `hold-format` refuses no further command."""
+        of_links = unfinished_changes(self._settings, links_not_renewed=self._facts.get("links_not_renewed", 0))
+        words = [of_links, published.HOLD if self._settings.hold_format else "", *self._cluster.unmet_consistency()]
+        text, membership = ",".join(filter(None, words)), self._membership
+        if text != (membership.application_value(self._me, published.UNFINISHED) or ""):
+            membership.publish(published.UNFINISHED, text)
+            membership.greet(sorted(membership.up()), self._turn.now)
 
     def _publish_overview(self) -> None:
         """Only a server has a process, and measures it."""

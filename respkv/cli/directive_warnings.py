@@ -1,0 +1,43 @@
+"""What `respkv status` says about directives of single nodes that concern the whole cluster."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+from rich.text import Text
+
+from respkv.cli.output import warning
+from respkv.cluster import published
+from respkv.cluster.advice import LIFT_HOLD
+from respkv.commands.cluster.reports import Status
+from respkv.config.database_directives import LINEARIZABLE, SHARDS
+
+
+def consistency_warnings(status: Status) -> list[Text]:
+    """Name the nodes whose files ask for a linearizable database or for shards that the cluster does not have."""
+    # Gossip is a moment behind the ring.
+    present = {each.number: len(each.shards) for each in status.databases if each.is_linearizable}
+    askers: defaultdict[tuple[int, str], list[str]] = defaultdict(list)
+    for node in status.nodes:
+        if node.has_left:
+            continue
+        databases, shards = published.decode_unmet(node.unfinished)
+        directives = {number: f"db{number}-consistency {LINEARIZABLE}" for number in databases - present.keys()}
+        if shards and shards != present.get(0):
+            directives[0] = f"{SHARDS} {shards} {directives.get(0, '')}".strip()
+        for item in directives.items():
+            askers[item].append(node.name)
+    return [
+        warning(
+            f"the configuration of {', '.join(names)} asks for `{text}`, which is not in force: a file decides that "
+            f"only when the cluster is created. While database {number} is empty, send CONFIG SET {text}. "
+            "Or run CONFIG REWRITE on these nodes, to keep the database as it is"
+        )
+        for (number, text), names in sorted(askers.items())
+    ]
+
+
+def hold_notes(status: Status) -> list[Text]:
+    names = ", ".join(node.name for node in status.nodes if published.holds_format(node.unfinished))
+    text = f"[INFO] the cluster stays in format {status.cluster.format} because of hold-format on {names}. {LIFT_HOLD}"
+    return [Text(text)] if names else []

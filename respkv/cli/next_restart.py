@@ -1,0 +1,162 @@
+"""`respkv ready --wait`: waits until the next node may be restarted.
+
+Rule 1: Each member is asked for its own view. Gossip may still show the hints and states from before a restart.
+Rule 2: One good round is not enough. A node that does not see the restarted one yet can leave hints on a node that was
+asked earlier in the round. So all rounds have to pass for some time.
+Rule 3: Only INFO, CLUSTER INFO and RESPKV STATUS are used, which the nodes of earlier releases answer too.
+"""
+
+from __future__ import annotations
+
+import copy
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
+from typing import Final, NamedTuple
+
+import msgspec
+
+from respkv.cli.output import say
+from respkv.cli.probe import NO_ANSWER, NOT_READY, READY, fields_of
+from respkv.cli.probe_connection import CommandRefusedError, NoAnswerError, PasswordRefusedError, ProbeConnection
+from respkv.cli.probe_target import Target, target_of
+from respkv.client.replies import why_not_ready
+from respkv.cluster.published import GOSSIP_S
+from respkv.commands.cluster.reports import Node, Status
+from respkv.config.quoting import printable, printable_lines
+from respkv.errors import RespkvError
+
+LOOK_S: Final = 0.5
+STEADY_S: Final = 2.0
+"""How long all rounds have to pass (rule 2). Nodes note who is behind once a second."""
+REMINDER_S: Final = 10.0
+"""How often a reason is printed again if only its numbers have changed."""
+CONNECTIONS_MAX: Final = 16
+
+
+class View(NamedTuple):
+    """What one node says about itself and its cluster."""
+
+    fields: Mapping[str, str]
+    status: Status
+
+    @property
+    def node(self) -> str:
+        return self.fields["respkv_node_id"]
+
+
+class Round(NamedTuple):
+    """The result of asking all members once."""
+
+    obstacle: str
+    """Empty if all checks have passed."""
+    unasked: Mapping[str, str] = {}
+    """Why some members could not be asked, by their names. They are judged by the gossip that the others have."""
+    has_answer: bool = True
+    """Whether the node that the options name has answered."""
+
+
+def wait_for_next_restart(options: Mapping[str, str], *, timeout_s: float) -> int:
+    """Print what is awaited, and return the exit code. Checks that pass at the timeout are still confirmed."""
+    deadline, passed_at = time.monotonic() + timeout_s, None
+    said, remind_at = "", 0.0
+    while True:
+        began_at = time.monotonic()
+        try:
+            # The file is read again, because a node creates its Unix socket only when it has started.
+            found = _ask_all(target_of(options))
+        except NoAnswerError as error:
+            print(printable_lines(f"respkv: {error}"), file=sys.stderr, flush=True)
+            return NO_ANSWER
+        now = time.monotonic()
+        if not found.obstacle:
+            passed_at = now if passed_at is None else passed_at
+            if began_at - passed_at >= STEADY_S + (GOSSIP_S if found.unasked else 0.0):
+                for name, reason in found.unasked.items():
+                    say(printable(f"node {name} was checked by gossip, because it cannot be asked: {reason}"))
+                say("ready: the next node may be restarted")
+                return READY
+        elif now >= deadline:
+            say(printable(f"not ready after {timeout_s:g} s: {found.obstacle}"))
+            return NOT_READY if found.has_answer else NO_ANSWER
+        else:
+            passed_at = None
+            if found.obstacle != said and (now >= remind_at or _words(found.obstacle) != _words(said)):
+                said, remind_at = found.obstacle, now + REMINDER_S
+                say(printable(f"waiting: {said}"))
+        time.sleep(LOOK_S)
+
+
+def _words(text: str) -> list[str]:
+    return [word for word in text.split() if not word.isdecimal()]
+
+
+def _ask_all(target: Target) -> Round:
+    """Raises RespkvError if waiting cannot help."""
+    try:
+        first = _view_of(target)
+    except (PasswordRefusedError, CommandRefusedError):
+        raise
+    except NoAnswerError as error:
+        return Round(str(error), has_answer=False)
+    if obstacle := obstacle_in([first]):
+        return Round(obstacle)
+    peers = [node for node in first.status.nodes if node.id != first.node and not node.has_left]
+    with ThreadPoolExecutor(CONNECTIONS_MAX) as pool:
+        answers = list(pool.map(partial(_view_of_peer, like=target), peers))
+    unasked = {node.name: answer for node, answer in zip(peers, answers, strict=True) if isinstance(answer, str)}
+    return Round(obstacle_in([first, *(answer for answer in answers if isinstance(answer, View))]), unasked)
+
+
+def _view_of(target: Target) -> View:
+    with closing(ProbeConnection(target)) as connection:
+        try:
+            fields = fields_of(connection, target)
+            return View(fields, msgspec.json.decode(connection.execute_command("RESPKV", "STATUS"), type=Status))
+        except (ValueError, LookupError, msgspec.MsgspecError) as error:
+            raise connection.strange(repr(error)) from None
+
+
+def _view_of_peer(node: Node, *, like: Target) -> View | str:
+    """Ask a member with the password and the certificates of another one. Returns a reason if that fails."""
+    if not node.port:
+        return "it announces no port for clients"
+    target = copy.copy(like)
+    target.host, target.port, target.socket = node.host, node.port, ""
+    try:
+        view = _view_of(target)
+    except RespkvError as error:
+        return str(error)
+    return view if view.node == node.id else f"another node answers at {target}"
+
+
+def obstacle_in(views: Sequence[View]) -> str:
+    """Return why no node may be stopped now, or an empty string."""
+    asked = {view.node for view in views}
+    for view in views:
+        name, members = view.node[:8], [node for node in view.status.nodes if not node.has_left]
+        if reason := why_not_ready(view.fields):
+            return f"node {name} is not ready: {reason}"
+        for node in members:
+            if problem := _problem_of(node):
+                return f"node {node.name} {problem}, as {name} sees it"
+            if node.id not in asked and (away := [each.name for each in members if each.name in node.cannot_reach]):
+                return f"node {node.name} cannot reach {', '.join(away)}"
+        if (counting := int(view.fields["respkv_nodes_counting"])) < len(members):
+            return f"node {name} counts only {counting} of {len(members)} nodes for quorums"
+    return ""
+
+
+def _problem_of(node: Node) -> str:
+    if node.state != "up":
+        return f"is {node.state}"
+    if node.rebuilding or node.must_rebuild:
+        return "has yet to copy its data from the other replicas"
+    if node.survey_percent_left:
+        return f"has yet to count {node.survey_percent_left} % of its keys"
+    if node.hints_held_for:
+        return f"has yet to receive {node.hints_held_for} hints"
+    return "has missed writes, and waits for anti-entropy or `respkv repair`" if node.behind else ""
