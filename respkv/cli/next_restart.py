@@ -11,7 +11,7 @@ from __future__ import annotations
 import copy
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
@@ -102,13 +102,14 @@ def _ask_all(target: Target) -> Round:
         raise
     except NoAnswerError as error:
         return Round(str(error), has_answer=False)
-    if obstacle := obstacle_in([first]):
+    if obstacle := _obstacle_in([first], unasked=()):
         return Round(obstacle)
     peers = [node for node in first.status.nodes if node.id != first.node and not node.has_left]
     with ThreadPoolExecutor(CONNECTIONS_MAX) as pool:
         answers = list(pool.map(partial(_view_of_peer, like=target), peers))
     unasked = {node.name: answer for node, answer in zip(peers, answers, strict=True) if isinstance(answer, str)}
-    return Round(obstacle_in([first, *(answer for answer in answers if isinstance(answer, View))]), unasked)
+    views = [first, *(answer for answer in answers if isinstance(answer, View))]
+    return Round(_obstacle_in(views, unasked=unasked), unasked)
 
 
 def _view_of(target: Target) -> View:
@@ -133,9 +134,8 @@ def _view_of_peer(node: Node, *, like: Target) -> View | str:
     return view if view.node == node.id else f"another node answers at {target}"
 
 
-def obstacle_in(views: Sequence[View]) -> str:
+def _obstacle_in(views: Sequence[View], *, unasked: Container[str]) -> str:
     """Return why no node may be stopped now, or an empty string."""
-    asked = {view.node for view in views}
     for view in views:
         name, members = view.node[:8], [node for node in view.status.nodes if not node.has_left]
         if reason := why_not_ready(view.fields):
@@ -143,7 +143,7 @@ def obstacle_in(views: Sequence[View]) -> str:
         for node in members:
             if problem := _problem_of(node):
                 return f"node {node.name} {problem}, as {name} sees it"
-            if node.id not in asked and (away := [each.name for each in members if each.name in node.cannot_reach]):
+            if node.name in unasked and (away := [each.name for each in members if each.name in node.cannot_reach]):
                 return f"node {node.name} cannot reach {', '.join(away)}"
         if (counting := int(view.fields["respkv_nodes_counting"])) < len(members):
             return f"node {name} counts only {counting} of {len(members)} nodes for quorums"
