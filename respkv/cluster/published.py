@@ -46,7 +46,8 @@ REFUSES = "refuses"
 """Why it leads only partitions that no other replica can lead: STOPPING, or why it stores no writes. Usually empty."""
 STOPPING = "it is stopping"
 WANTS_STOP = "wants_stop"
-"""1 once it waits for its turn to stop (see `node.stop_order`). Otherwise missing."""
+"""Since when it waits for its turn to stop, in unix milliseconds (see `node.stop_order`). Otherwise missing. Releases
+up to 0.7.0 publish 1, and take every other number for 1."""
 ABSTAINS = "abstains"
 """A bit for each group that it leads only if no other replica can. With shards the bits may not fit in an
 integer, and are hexadecimal text. Release 0.5.0 neither publishes nor reads this."""

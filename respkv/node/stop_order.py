@@ -6,12 +6,15 @@ then goes on serving, and publishes that it wants to stop.
 Rule 1: Of the nodes that wait, only the first in a common order stops. Each waits for `GOSSIP_S` before it decides, so
 that two nodes that got the signal together know of each other.
 Rule 2: A node that does not count for quorums never waits, so that a broken node can be replaced.
-Rule 3: If all members wait, the operator is stopping the cluster, and all of them stop. A member that is down is not
-one that waits: a rollback can signal both nodes that are left of three.
+Rule 3: If all members wait, the operator is stopping the cluster, and all of them stop.
+Rule 4: The first node of a full stop may be gone before the others get their signals. So all stop as well if every
+member got SIGTERM, each within `SIGNAL_GAP_S` of the one before, and none is back `RETURN_S` after the last signal. A
+member that crashed or stopped earlier still holds the others back: a rollback can signal both that are left of three.
 """
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import Final
 
 from respkv.background.local_node import LocalNode
@@ -20,6 +23,9 @@ from respkv.cluster.published import GOSSIP_S
 from respkv.ids import NodeId
 from respkv.transport.steps import Pause, Steps
 
+SIGNAL_GAP_S: Final = 30.0
+RETURN_S: Final = 20.0
+"""If a stopped node is back within this time, the others restart one after the other, and the quorum stays."""
 LOOK_S: Final = 0.25
 REMINDER_S: Final = 60.0
 """How often the log repeats why the node waits."""
@@ -40,12 +46,12 @@ class StopOrder:
     def wait_for_turn(self) -> Steps:
         """End when this node may stop."""
         local, turn = self._local, self._local.turn
-        local.membership.publish(published.WANTS_STOP, 1)
+        local.membership.publish(published.WANTS_STOP, turn.wall_ms)
         decide_at, remind_at = turn.now + GOSSIP_S, 0.0
         in_company_at = turn.now
         while local.cluster.settings.sigterm_waits_for_peers and self.is_needed():
             live = self._peers() & local.live.usable()
-            if live == self._peers() and all(self._wants_stop(node) for node in live):
+            if self._is_full_stop():
                 turn.events.append(("notice", "all nodes were told to stop"))
                 # The others have to see this too, before the first node is gone.
                 yield Pause(turn.now + GOSSIP_S)
@@ -62,6 +68,17 @@ class StopOrder:
                     turn.events.append(("warning", text))
             yield Pause(turn.now + LOOK_S)
         return b""
+
+    def _is_full_stop(self) -> bool:
+        """Apply rules 3 and 4. They use only published times, so that all nodes decide alike."""
+        local, peers = self._local, self._peers()
+        if not all(map(self._signalled_ms, peers)):
+            return False
+        if peers <= local.live.usable():
+            return True
+        times_ms = sorted(map(self._signalled_ms, peers | {local.cluster.me}))
+        are_close = all(later - earlier <= 1000 * SIGNAL_GAP_S for earlier, later in pairwise(times_ms))
+        return are_close and local.turn.wall_ms >= times_ms[-1] + 1000 * RETURN_S
 
     def _peers(self) -> frozenset[NodeId]:
         """Return the members that may form a quorum with this node."""
@@ -84,7 +101,7 @@ class StopOrder:
                 problem = "refuses writes"
             elif node in behind:
                 problem = "is behind"
-            elif self._wants_stop(node) and self._place(node) < self._place(me):
+            elif self._signalled_ms(node) and self._place(node) < self._place(me):
                 problem = "stops first"
             else:
                 continue
@@ -98,5 +115,7 @@ class StopOrder:
     def _refusal(self, node: NodeId) -> str:
         return str(self._local.membership.application_value(node, published.REFUSES) or "")
 
-    def _wants_stop(self, node: NodeId) -> bool:
-        return bool(self._local.membership.application_value(node, published.WANTS_STOP))
+    def _signalled_ms(self, node: NodeId) -> int:
+        """Return when the last known process of a node began to wait for its turn, or 0 if it never did."""
+        value = self._local.membership.application_value(node, published.WANTS_STOP)
+        return value if isinstance(value, int) else 0

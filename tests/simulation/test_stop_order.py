@@ -32,7 +32,7 @@ def test_two_nodes_serve_while_the_third_is_down_and_then_restart_one_after_the_
     scene.process(0).kill()
     before = [scene.process(index).incarnation for index in (1, 2)]
     terminate(scene, 1, 2, 2, restart_after_s=3)
-    scene.run(LONG_S)
+    scene.run(3 * LONG_S)
     assert (running(scene), scene.ask(2, "SET k v")) == ([1, 2], [b"OK"])
     scene.process(0).start()
 
@@ -93,6 +93,43 @@ def test_all_nodes_stop_together(nodes: int) -> None:
         terminate(scene, index)
         scene.run(0.5)
     scene.wait_until(lambda: not list(scene.world.nodes()), within_s=LONG_S)
+
+
+@pytest.mark.parametrize(("nodes", "apart_s"), [(3, 8), (5, 25)])
+def test_all_nodes_stop_although_the_first_is_gone_before_the_last_signal(nodes: int, apart_s: float) -> None:
+    scene = cluster(nodes)
+    for index in range(nodes - 1):
+        terminate(scene, index)
+        scene.run(apart_s)
+    assert running(scene) == list(range(1, nodes))
+    terminate(scene, nodes - 1)
+    scene.wait_until(lambda: not list(scene.world.nodes()), within_s=35)
+
+
+@pytest.mark.parametrize("pauses_s", [(40, 0), (8, 40)])
+def test_signals_long_after_a_stop_are_no_full_stop(pauses_s: tuple[float, float]) -> None:
+    """A machine was drained, its pod finds no other, and later a rollback signals the nodes that are left."""
+    scene = cluster()
+    terminate(scene, 0)
+    for index, pause_s in enumerate(pauses_s, 1):
+        scene.run(pause_s)
+        terminate(scene, index)
+    scene.run(4 * LONG_S)
+    assert running(scene) == [1, 2]
+
+
+def test_a_restart_that_signals_all_nodes_too_early_keeps_the_quorum() -> None:
+    scene = cluster()
+    terminate(scene, 0, restart_after_s=15)
+    scene.run(8)
+    before = [scene.process(index).incarnation for index in (1, 2)]
+    terminate(scene, 1, 2, restart_after_s=3)
+
+    def have_restarted() -> bool:
+        assert len(running(scene)) >= 2
+        return all(scene.process(index).incarnation > before[index - 1] for index in (1, 2))
+
+    scene.wait_until(have_restarted, step_s=0.05)
 
 
 def test_nobody_waits_for_a_node_that_has_left() -> None:
