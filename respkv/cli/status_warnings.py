@@ -16,7 +16,7 @@ from respkv.cli.link_warnings import link_warnings
 from respkv.cli.machine_warnings import machine_warnings
 from respkv.cli.output import warning
 from respkv.cli.status_shards import shard_warnings, shards_of, short_of_replicas
-from respkv.client.units import show_count, show_databases, show_duration, show_nodes, show_share
+from respkv.client.units import show_bytes, show_count, show_databases, show_duration, show_nodes, show_share
 from respkv.cluster.advice import IF_GONE, IF_REGION_GONE
 from respkv.commands.cluster.reports import Change, Database, Node, Region, Status
 
@@ -111,6 +111,25 @@ def refusal_warnings(status: Status) -> list[Text]:
     return lines
 
 
+def set_aside_warnings(status: Status) -> list[Text]:
+    """Name the nodes whose full disks hold data that was set aside. Moving it is always safe; deleting it is not."""
+    lines = []
+    for node in status.nodes:
+        if node.set_aside is None:
+            continue
+        problem = f"the rebuild of {node.name} waits for" if node.rebuilding else f"{node.name} lacks"
+        size, places = show_bytes(node.set_aside.bytes), "*.set-aside and tables.damaged-* in its dir"
+        if node.set_aside.is_redundant:
+            verdict = "Other replicas have every acknowledged write, so you can delete it, unless another disk was lost"
+            advice = f"{verdict} since. It is always safe to move it to another disk"
+        else:
+            verdict = "Do not delete it: too few other replicas are up and complete, so it may hold the only copy"
+            advice = f"{verdict} of some writes. Move it to another disk, or enlarge the disk"
+        text = f"{problem} disk space, and old data that was set aside takes {size} there ({places}). {advice}"
+        lines.append(warning(f"{text}. The node goes on by itself once there is room"))
+    return lines
+
+
 def internal_error_warnings(status: Status) -> list[Text]:
     lines = []
     for kind in sorted({node.internal_error for node in status.nodes if node.internal_error}):
@@ -197,7 +216,8 @@ def warnings(status: Status) -> list[Text]:
     marked = [node.name for node in status.nodes if node.must_rebuild and not node.rebuilding]
     if marked:
         lines.append(warning(f"{', '.join(marked)} must be rebuilt: what it holds is set aside, and copied anew"))
-    lines += dead_key_warnings(status, down) + refusal_warnings(status) + internal_error_warnings(status)
+    lines += dead_key_warnings(status, down) + refusal_warnings(status) + set_aside_warnings(status)
+    lines += internal_error_warnings(status)
     lines += archive_warnings(status) + memory_and_index_warnings(status)
     lines += link_warnings(status) + machine_warnings(status) + cleanup_notes(status)
     lines += consistency_warnings(status) + hold_notes(status)

@@ -1,10 +1,12 @@
-"""What a node publishes of its memory and its search indexes, for `respkv status`. Pure.
+"""What a node publishes of its memory, its search indexes and its set-aside data, for `respkv status`. Pure.
 
 These figures share one value, because a node can publish only `APPLICATION_KEYS_MAX` of them.
 """
 
 from __future__ import annotations
 
+import math
+import re
 import zlib
 from typing import Final, NamedTuple
 
@@ -14,6 +16,9 @@ MARKS_MAX: Final = 12
 """How many indexes each of the two lists names, so that the text fits into a published value."""
 SIGNIFICANT_BITS: Final = 7
 """Sizes in use are rounded down to these, so that an idle node publishes nothing new."""
+SET_ASIDE_MIB_MAX: Final = 9_999_999
+_SET_ASIDE: Final = re.compile(r"([0-9]{1,7})([rk])")
+"""MiB, and whether the data is redundant or must be kept. Release 0.7.0 neither publishes nor reads this part."""
 
 
 class Overview(NamedTuple):
@@ -26,6 +31,10 @@ class Overview(NamedTuple):
     building: list[str]
     lacking: list[str]
     """The marks of the indexes that the node builds, and of those that it has given up."""
+    set_aside_bytes: int = 0
+    """While its disk is nearly full: what the data takes that it has set aside. Rounded up to whole MiB."""
+    is_set_aside_redundant: bool = False
+    """Whether the other replicas that are up and complete have every acknowledged write."""
 
 
 def mark_of_index(place: tuple[int, bytes]) -> str:
@@ -39,17 +48,23 @@ def _rounded(size_bytes: int) -> int:
 
 
 def encode_overview(overview: Overview) -> str:
-    used, used_max, process, process_max, building, lacking = overview
+    used, used_max, process, process_max, building, lacking, set_aside_bytes, is_redundant = overview
     sizes = f"{_rounded(used)},{used_max},{_rounded(process)},{_rounded(process_max)}"
-    return ";".join([sizes, ",".join(sorted(building)[:MARKS_MAX]), ",".join(sorted(lacking)[:MARKS_MAX])])
+    parts = [sizes, ",".join(sorted(building)[:MARKS_MAX]), ",".join(sorted(lacking)[:MARKS_MAX])]
+    if set_aside_bytes:
+        parts.append(f"{min(math.ceil(set_aside_bytes / 2**20), SET_ASIDE_MIB_MAX)}{'r' if is_redundant else 'k'}")
+    return ";".join(parts)
 
 
 def decode_overview(text: object) -> Overview | None:
-    sizes, building, lacking, *_ = f"{text};;".split(";")
+    sizes, building, lacking, set_aside, *_ = f"{text};;;".split(";")
     if (numbers := decode_numbers(sizes, count=4)) is None:
         return None
     used, used_max, process, process_max = numbers
-    return Overview(used, used_max, process, process_max, _marks_in(building), _marks_in(lacking))
+    overview = Overview(used, used_max, process, process_max, _marks_in(building), _marks_in(lacking))
+    if found := _SET_ASIDE.fullmatch(set_aside):
+        return overview._replace(set_aside_bytes=int(found[1]) << 20, is_set_aside_redundant=found[2] == "r")
+    return overview
 
 
 def _marks_in(text: str) -> list[str]:

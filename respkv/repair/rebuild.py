@@ -284,6 +284,11 @@ class Rebuild:
             if node in live.usable() and not live.lacks_data(node) and published_by(node, published.POSITION)
         ]
 
+    def is_redundant(self) -> bool:
+        """Return whether the other replicas that are up and complete have every acknowledged write of this node."""
+        local = self._local
+        return local.cluster.is_founded and not self.objection(local.me, among=local.live.usable())
+
     def objection(self, member: NodeId, *, among: frozenset[NodeId] | None = None) -> str:
         """Return why a node must not be marked, or "".
 

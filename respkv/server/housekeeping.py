@@ -12,9 +12,12 @@ from typing import Any
 import trio
 
 from respkv.config.memory import resident_bytes_max_of
+from respkv.node.upkeep.persistence import FULL
 from respkv.server.reactor import Reactor
+from respkv.storage.directory import set_aside_bytes
 
 INTERVAL_S = 0.5
+SET_ASIDE_INTERVAL_S = 2.0
 TRIM_RATIO = 0.9
 """The heap is trimmed while the process takes more than this part of what it should stay below."""
 TRIM_INTERVAL_S = 2.0
@@ -57,6 +60,16 @@ async def keep_house(reactor: Reactor) -> None:
         reactor.clients.note_hang_ups()
         reactor.clients.close_idle(now)
         reactor.clients.close_hoarders()
+
+
+async def measure_set_aside(reactor: Reactor) -> None:
+    """While the disk is nearly full, measure how much of it the data takes that was set aside."""
+    context = reactor.sockets.node.context
+    directory = Path(os.fsdecode(context.facts["dir"]))
+    while True:
+        await trio.sleep(SET_ASIDE_INTERVAL_S)
+        is_full = context.replica.writes_disabled == FULL
+        context.facts["set_aside_bytes"] = await trio.to_thread.run_sync(set_aside_bytes, directory) if is_full else 0
 
 
 async def trim_heap(reactor: Reactor) -> None:

@@ -36,7 +36,7 @@ from respkv.server.collector import take_over_collector
 from respkv.server.config_file import read_files
 from respkv.server.crashes import first_of, remembering_crashes
 from respkv.server.disk import Disk
-from respkv.server.housekeeping import keep_house, process_facts, trim_heap
+from respkv.server.housekeeping import keep_house, measure_set_aside, process_facts, trim_heap
 from respkv.server.link_guard import LinkGuard
 from respkv.server.links import Origin, keep_links
 from respkv.server.logfile import LogFile
@@ -321,6 +321,7 @@ async def _shells(reactor: Reactor, origin: Origin, archive: ArchiveProcess, on_
         nursery.start_soon(keep_links, reactor.peers, origin)
         nursery.start_soon(keep_house, reactor)
         nursery.start_soon(trim_heap, reactor)
+        nursery.start_soon(measure_set_aside, reactor)
         nursery.start_soon(archive.run)
         nursery.start_soon(reactor.snapshots.run)
         await nursery.start(reactor.shares.run)

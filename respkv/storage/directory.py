@@ -22,7 +22,7 @@ import re
 import shutil
 import struct
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -294,6 +294,15 @@ class DataDirectory:
         if segment < first_segment:
             return f"the tables end at segment {segment} of the log, which begins at {first_segment}"
         return None
+
+
+def set_aside_bytes(directory: Path) -> int:
+    """Return the disk space of the logs and tables that were set aside. An operator may be deleting them meanwhile."""
+    total = 0
+    for pattern in ("log.set-aside/*", "tables.set-aside/*", "tables.damaged-*/*"):
+        with suppress(OSError):
+            total += sum(path.lstat().st_size for path in directory.glob(pattern) if not path.parent.is_symlink())
+    return total
 
 
 def _name_aside(path: Path) -> Path:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from respkv.cluster.overview import decode_overview, mark_of_index
 from respkv.cluster.published import OVERVIEW
 from respkv.commands.cluster.margins import STOPPED, Nodes, margin_of
-from respkv.commands.cluster.reports import Database, Index, Margin, Memory, Node
+from respkv.commands.cluster.reports import Database, Index, Margin, Memory, Node, SetAside
 from respkv.engine.context import Context
 from respkv.ids import NodeId
 
@@ -48,6 +48,13 @@ def _groups(nodes: Sequence[Node]) -> dict[str, Nodes]:
             if name:
                 found[f"{kind} {name}"].add(node.id)
     return {name: frozenset(group) for name, group in sorted(found.items()) if len(group) < len(nodes)}
+
+
+def set_aside_in(text: object) -> SetAside | None:
+    overview = decode_overview(text)
+    if overview is None or not overview.set_aside_bytes:
+        return None
+    return SetAside(bytes=overview.set_aside_bytes, is_redundant=overview.is_set_aside_redundant)
 
 
 def memory_in(text: object) -> Memory | None:

@@ -120,6 +120,14 @@ class Memory(msgspec.Struct, frozen=True, kw_only=True):
     process_bytes_max: int
 
 
+class SetAside(msgspec.Struct, frozen=True, kw_only=True):
+    """The old logs and tables in the directory of a node, which it no longer uses."""
+
+    bytes: int
+    is_redundant: bool
+    """Whether the other replicas that are up and complete have every acknowledged write."""
+
+
 class Work(msgspec.Struct, frozen=True, kw_only=True):
     """How far a node is with work on many keys."""
 
@@ -187,6 +195,8 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     cleanup: Work | None = None
     """How far it is with its rebuild, and with deleting the copies that have moved to other nodes."""
     memory: Memory | None = None
+    set_aside: SetAside | None = None
+    """None unless its disk is nearly full and holds such data."""
 
     @property
     def place(self) -> tuple[str, int]:

@@ -135,6 +135,7 @@ def _describe_nodes(request: Request, members: dict[NodeId, MemberView]) -> list
                 rebuild=_describe_work(published.get(REBUILT_KEYS)),
                 cleanup=_describe_work(published.get(CLEANED_KEYS)),
                 memory=outlook.memory_in(published.get(OVERVIEW)),
+                set_aside=outlook.set_aside_in(published.get(OVERVIEW)),
             )
         )
     return nodes

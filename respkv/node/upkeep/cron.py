@@ -63,8 +63,12 @@ class Cron:
         indexing: Indexing,
         survey: TableSurvey,
         announce: Callable[[], None],
+        is_redundant: Callable[[], bool],
     ) -> None:
-        """`announce` applies what was published to the routes, and tells all nodes."""
+        """`announce` applies what was published to the routes, and tells all nodes.
+
+        `is_redundant` tells whether other replicas have every acknowledged write of this node.
+        """
         coordinator = local.coordinator
         self._me = coordinator.me
         self._cluster = local.cluster
@@ -83,6 +87,7 @@ class Cron:
         self._indexing = indexing
         self._survey = survey
         self._announce = announce
+        self._is_redundant = is_redundant
         self._coordinator = coordinator
         self._warned_timeout_ms = 0
         """The `request-timeout` that the log has called too short."""
@@ -163,6 +168,7 @@ class Cron:
         """Only a server has a process, and measures it."""
         if "rss_bytes" in self._facts:
             building, lacking = self._indexing.unready()
+            set_aside_bytes = self._facts.get("set_aside_bytes", 0)
             overview = Overview(
                 used_bytes=max(self._store.used_bytes, 0),
                 used_bytes_max=self._settings.maxmemory,
@@ -170,6 +176,8 @@ class Cron:
                 process_bytes_max=resident_bytes_max_of(self._settings, self._facts),
                 building=[mark_of_index(place) for place in building],
                 lacking=[mark_of_index(place) for place in lacking],
+                set_aside_bytes=set_aside_bytes,
+                is_set_aside_redundant=set_aside_bytes > 0 and self._is_redundant(),
             )
             self._membership.publish(published.OVERVIEW, encode_overview(overview))
 
