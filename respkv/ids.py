@@ -12,6 +12,7 @@ is_node_id = re.compile(r"[0-9a-f]{40}").fullmatch
 
 ACTOR_BYTES = 8
 CLUSTER_BYTES = 16
+LINEAGE_BYTES = 8
 NO_CLUSTER = bytes(CLUSTER_BYTES)
 """The id of the cluster of a node that belongs to none yet."""
 
@@ -30,3 +31,8 @@ def new_actor(rng: random.Random) -> bytes:
     If a node that has lost data kept its old id, its new writes would be overwritten by its old ones (Riak's kv679).
     """
     return rng.randbytes(ACTOR_BYTES)
+
+
+def lineage_of(cluster: bytes) -> bytes:
+    """Return the end of a cluster id. `respkv adopt` keeps it, so a cluster and its copies have the same one."""
+    return cluster[-LINEAGE_BYTES:]

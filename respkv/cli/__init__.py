@@ -22,6 +22,7 @@
 `ring_changes`      lets nodes leave, and first shows what would move
 `cut_off`           refuses to give up nodes that run behind a network cut
 `repair`            compares replicas and shows the progress
+`adopt`             makes copied or restored directories a cluster of their own
 `conf`              prints the files for configuration and deployment
 `conf_files`        lists these files
 `compilation`       compiles the hot files

@@ -3,6 +3,8 @@
 `state`       the ring and the shared config, and how they reach the other nodes
 `ring_paxos`  how a majority of the nodes that hold partitions chooses the next ring
 `upgrades`    switches the cluster to a newer format once all members can read it
+`rejoining`   whether a node that was removed from the ring may join again with its data
+`adoption`    gives copied or restored directories a new cluster id
 `saved_file`  a small file that is replaced as a whole, and who waits for it
 `live_nodes`  which nodes can take requests now, and which of them lack data
 `advice`      what operators are told about nodes that cannot be reached

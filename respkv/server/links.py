@@ -31,6 +31,7 @@ from respkv.transport.backoff import Backoff
 from respkv.transport.handshake import (
     CHALLENGE_BYTES,
     NONCE_RANDOM_BYTES,
+    AdoptedApartError,
     Dialler,
     DuplicateIdError,
     OtherClusterError,
@@ -119,7 +120,8 @@ async def _keep_link(peers: Peers, target: _Target, scope: trio.CancelScope) -> 
                 if isinstance(error, DuplicateIdError):
                     peers.sockets.post((turns.ID_TAKEN,))
                 elif isinstance(error, OtherClusterError):
-                    peers.sockets.post((turns.OTHER_CLUSTER, host_and_port(address.host, address.port)))
+                    place = host_and_port(address.host, address.port)
+                    peers.sockets.post((turns.OTHER_CLUSTER, place, isinstance(error, AdoptedApartError)))
             else:
                 complaint, refusals = "", 0
                 pause.reset()

@@ -17,7 +17,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from typing import Final
 
-from respkv.ids import NodeId
+from respkv.ids import NO_CLUSTER, NodeId
 from respkv.node import turns
 from respkv.node.node import Node
 from respkv.simulation.schedule import TINY_S, Schedule
@@ -70,10 +70,16 @@ class Machine:
         """Return whether the same process is still running."""
         return self.node is not None and self.incarnation == incarnation
 
+    def knows_address_of(self, other: Machine) -> bool:
+        """Return whether the running node would dial another machine."""
+        raise NotImplementedError
+
     def can_link_to(self, other: Machine) -> bool:
-        """Return whether two running nodes agree on a version of the handshake."""
+        """Return whether two running nodes agree on a version of the handshake, and on their cluster."""
         assert self.node is not None
         assert other.node is not None
+        if len({self.node.cluster.id, other.node.cluster.id} - {NO_CLUSTER}) > 1 or self.me == other.me:
+            return False
         mine, theirs = self.node.upgrades, other.node.upgrades
         return max(mine.in_use, theirs.in_use) <= min(mine.newest, theirs.newest)
 
@@ -135,6 +141,8 @@ class Network:
         self.on_near_frame: Callable[[Link, bytes], None] = lambda link, frame: None
         """The same for frames that stay in their region."""
         self.machines: list[Machine] = []
+        self.follows_addresses = False
+        """Whether a node dials only the addresses that it knows, as a real one does. Otherwise it dials all."""
         self.slowness: dict[tuple[int, int], float] = {}
         """Factors by which delays between two nodes are multiplied."""
         self._cuts: dict[tuple[int, int], list[bool]] = {}
@@ -250,6 +258,9 @@ class Network:
         if source.stopped_until > schedule.now:
             schedule.at(source.stopped_until, self._dial, source, incarnation, target, pause_s)
             return
+        if self.follows_addresses and not source.knows_address_of(target):
+            schedule.after(REDIAL_MIN_S, self._dial, source, incarnation, target)
+            return
         there, back = (source.index, target.index), (target.index, source.index)
         if there in self._cuts or back in self._cuts or target.is_off or target.stopped_until > schedule.now:
             schedule.after(rng.uniform(*SYN_AGAIN_S), self._dial, source, incarnation, target)
@@ -322,7 +333,9 @@ class Network:
         machine.me = new_id
 
     def _links_to(self, machine: Machine) -> list[Link]:
-        return [source.links[machine.me] for source in self.machines if machine.me in source.links]
+        # A test copy has the ids of its original.
+        links = (source.links.get(machine.me) for source in self.machines)
+        return [link for link in links if link is not None and link.target is machine]
 
     def machine_is_lost(self, machine: Machine) -> None:
         """Let the connections to a machine time out that never gets its power back."""

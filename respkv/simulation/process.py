@@ -9,10 +9,11 @@ from __future__ import annotations
 import hashlib
 import math
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
+from respkv.cluster.adoption import Candidate
 from respkv.cluster.detector import BUSY_INTERVAL_S
 from respkv.config.founders import MemberAddress
 from respkv.config.last_start import changed_in
@@ -180,6 +181,25 @@ class Process(Machine):
         if was_off:
             self._network.machine_is_back(self)
 
+    def become_copy_of(self, original: Process, *, listed: Sequence[Process]) -> None:
+        """Take the id of a machine whose directory was copied to this one, and name `listed` in `cluster-nodes`."""
+        self.me, self.ids = original.me, [original.me]
+        self._listed = [process.address for process in listed]
+
+    def adopt(self, token: str) -> None:
+        """Run `respkv adopt` on the directory of the stopped node."""
+        assert self.node is None
+        for name, content in Candidate(f"n{self.index}", self.disk.files).changes(token):
+            if content is None:
+                self.disk.files.pop(name, None)
+            else:
+                self.disk.files[name] = content
+
+    def knows_address_of(self, other: Machine) -> bool:
+        assert self.node is not None
+        assert isinstance(other, Process)
+        return other.address.place in {address.place for address in self.node.addresses.to_dial()}
+
     def _build(self, now: float, wall_ms: int) -> Node:
         disk = self.disk
         scenario = self._scenario.configured(self.edits) if self.edits else self._scenario
@@ -277,6 +297,10 @@ class Process(Machine):
         if not self.is_lost:
             self.lost_at = self._schedule.now
             self._network.machine_is_lost(self)
+
+    @property
+    def address(self) -> MemberAddress:
+        return self._address
 
     @property
     def is_lost(self) -> bool:

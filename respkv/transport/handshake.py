@@ -31,7 +31,7 @@ from dataclasses import dataclass, field
 
 from respkv import __version__, formats
 from respkv.errors import PeerProtocolError
-from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId
+from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId, lineage_of
 from respkv.transport.duplicate_ids import Process
 
 MAGIC = b"respkv\x00\x01"
@@ -86,6 +86,10 @@ class OtherClusterError(PeerProtocolError):
     """Both nodes belong to clusters, and not to the same one."""
 
 
+class AdoptedApartError(OtherClusterError):
+    """The two clusters were one until `respkv adopt` gave some directories a new cluster id."""
+
+
 @dataclass(slots=True)
 class Dialler:
     """The side that connects. `nonce` is from `hinting_nonce`, `cluster` identifies this node's cluster."""
@@ -130,6 +134,8 @@ class Dialler:
         _, _, peer, _, cluster, is_refused = _CHALLENGE.unpack_from(challenge)
         self.peer = peer.hex()
         if cluster != self.cluster and NO_CLUSTER not in {cluster, self.cluster}:
+            if lineage_of(cluster) == lineage_of(self.cluster):
+                raise AdoptedApartError("the node belongs to another cluster, since `respkv adopt` separated the two")
             raise OtherClusterError("the node belongs to another cluster")
         if is_refused:
             raise DuplicateIdError("another running node has the id of this one")

@@ -76,7 +76,7 @@ def test_a_node_says_that_another_one_has_founded_its_own_cluster() -> None:
     node.addresses.seeds = [FORMER]
     assert node.addresses.to_dial() == [FORMER]
     world.run(PATIENCE_S)
-    world.arrive(0, (turns.OTHER_CLUSTER, "127.0.0.1:7002"))
+    world.arrive(0, (turns.OTHER_CLUSTER, "127.0.0.1:7002", False))
     assert b"127.0.0.1:7002 belongs to another cluster" in client.ask("RESPKV STATUS")
     world.run(GUEST_S + 1.0)
     assert b"another cluster" not in client.ask("RESPKV STATUS")
@@ -170,7 +170,7 @@ def test_a_restarted_node_keeps_the_addresses_of_members_that_it_has_not_met_aga
     node.membership.use_members({each: "" for each in zones if each != world.nodes[3].me}, world.now)
     node.membership.use_members(zones, world.now)
     node.addresses.save()
-    assert [each.port for each in decode_addresses(saved[ADDRESSES_FILE])] == [7002, 7003, 7004]
+    assert [each.port for each in decode_addresses(saved[ADDRESSES_FILE])] == [ME.port, 7002, 7003, 7004]
 
 
 @pytest.mark.slow

@@ -68,7 +68,7 @@ def test_a_trial_writes_nothing_until_production_is_gone_and_the_operator_says_s
         assert set(url.glob("*/*/*")) == chains
         respkv("status", "-p", trial[0].port)
         assert "this directory is a copy" in capsys.readouterr().out
-        assert "another archive-url" in trial[0].log()
+        assert "respkv adopt" in trial[0].log()
         assert objects_in(url) == before
 
         wait_until("it is accepted", lambda: trial[0].ask("RESPKV", "CLAIM-ARCHIVE") == b"OK")

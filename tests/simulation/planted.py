@@ -55,6 +55,7 @@ from tests.simulation import (
     test_reaper,
     test_refusals,
     test_resets,
+    test_restores,
     test_returns,
     test_ring_changes,
     test_settling,
@@ -186,6 +187,12 @@ SCENES: dict[str, Callable[[], None]] = {
         "HINCRBY {} f 10",
         "HDEL {} f",
     ),
+    "removed node believed": partial(test_restores.test_a_forgotten_node_does_not_undo_a_restore, "FLUSHALL"),
+    "removed node rejoins with its flush": partial(
+        test_restores.test_a_forgotten_node_does_not_undo_a_restore, "FLUSHALL"
+    ),
+    "removed node keeps positions": partial(test_restores.test_a_forgotten_node_does_not_undo_a_restore, "SET other 1"),
+    "test copy dials production": test_restores.test_a_copy_with_its_own_cluster_nodes_does_not_dial_production,
     "forgotten node is read": test_forgotten_nodes.test_old_copies_are_not_read_while_they_are_handed_over,
     "former replicas unaware": test_rare_orders.test_a_replica_that_is_cut_off_while_it_leaves_returns_no_old_value,
     "hints kept for removed nodes": moves.test_hints_for_a_node_that_has_left_go_to_the_present_replicas,

@@ -174,7 +174,7 @@ def _describe_cluster(context: Context, present: list[MemberView], down: set[Nod
         short_ratio=_short_ratio(ring, table.region, down),
         change=change_progress(context),
         waits=is_due and not ring.stage,
-        problem=context.live.why_split() or why_stuck or context.why_outside(),
+        problem=context.live.why_split() or ". ".join(filter(None, (context.why_outside(), why_stuck))),
         format=ring.format,
         is_spread=context.cluster.is_spread,
         databases_with_quorum=count_with_quorum(context),

@@ -49,8 +49,8 @@ PROBLEM_LEN_MAX: Final = 400
 DISK_MARGIN_BYTES: Final = 128 << 20
 COMPACTION_BYTES_MAX: Final = 2 << 30
 _CHOICES: Final = (
-    "For a trial, restart with another archive-url, or with none. "
-    "If the originals are gone for good, send RESPKV CLAIM-ARCHIVE to one node"
+    "For a test copy or a restored cluster, stop the nodes and run `respkv adopt`. "
+    "If the directories were only moved, send RESPKV CLAIM-ARCHIVE to one node"
 )
 IS_COPY: Final = f"this directory is a copy, and the archive belongs to its original. {_CHOICES}"
 AMONG_COPIES: Final = f"most members run on copied directories, and the archive belongs to their originals. {_CHOICES}"

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from respkv.cluster import rejoining
 from respkv.cluster.live_nodes import LiveNodes
+from respkv.cluster.state import ClusterState
 from respkv.coordinator.replica import Replica
-from respkv.node.membership import positions
+from respkv.node.membership import addresses, positions
 from respkv.node.membership.topology import Topology
 from respkv.repair.handoff import Handoff
 from respkv.storage.hints import HintBook
@@ -140,3 +142,27 @@ def outdated_records_taken() -> list[Patch]:
 def returning_node_answers_alone() -> list[Patch]:
     """With R=1, a node serves reads before any member has checked its directory."""
     return [(Topology, "_expects_first_answers", lambda _: False)]
+
+
+@bug("removed node believed")
+def removed_node_believed() -> list[Patch]:
+    """Members take positions and shared configs from a node that is no member."""
+    return [(ClusterState, "may_be_member", lambda self, peer: True)]
+
+
+@bug("removed node rejoins with its flush")
+def removed_node_rejoins_with_flush() -> list[Patch]:
+    """A removed node joins again with its data, although it has a flush that the cluster lacks."""
+    return [(rejoining, "flush_stamps_in", lambda config: {})]
+
+
+@bug("removed node keeps positions")
+def removed_node_keeps_positions() -> list[Patch]:
+    """A removed node still remembers how far the members had come before they were restored."""
+    return [(positions.Positions, "_others", lambda self: self._local.cluster.members - {self._local.me})]
+
+
+@bug("test copy dials production")
+def copy_dials_production() -> list[Patch]:
+    """A copy with its own `cluster-nodes` also dials the addresses that its directory has saved."""
+    return [(addresses, "is_set_apart", lambda me, *, saved, listed: False)]
