@@ -41,6 +41,7 @@ configs:
       cluster-nodes node1:6379 node2:6379 node3:6379
       dir /data
       maxmemory 1gb
+      edit-quorum majority
       include /etc/respkv/secret.conf
 
 secrets:

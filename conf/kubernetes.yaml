@@ -27,6 +27,7 @@ data:
     cluster-port 16379
     cluster-nodes respkv-0.respkv:6379 respkv-1.respkv:6379 respkv-2.respkv:6379
     dir /data/respkv
+    edit-quorum majority
     maxmemory 1024mb
     include /etc/respkv/secret.conf
 ---
@@ -151,7 +152,7 @@ spec:
         app.kubernetes.io/name: respkv
         app.kubernetes.io/instance: "respkv"
       annotations:
-        checksum/conf: 3fdc152cd8113a6adf861e8ad83893b6148d24b2465e47be1d00fdb691b62d69
+        checksum/conf: eca88e330b7a1eda5a731af673d381143e802fb32ea288e3278b5bfa2345db86
     spec:
       automountServiceAccountToken: false
       # A Service of some other program could otherwise set variables such as RESPKV_PORT.

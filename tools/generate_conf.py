@@ -15,6 +15,7 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
 from respkv.config.conf_file import line_for  # noqa: E402 - found only once the path is set
+from respkv.config.conf_lines import CHANNELS, EDIT_QUORUM, WATCHED  # noqa: E402
 from respkv.config.database_directives import PER_DATABASE, SHARDS, Databases  # noqa: E402
 from respkv.config.directive import INT64_MAX, AnyDirective, Choice, Integer, Memory, Quorum, YesNo, show_memory  # noqa: E402
 from respkv.config.directives import BY_NAME, GROUPS  # noqa: E402
@@ -29,8 +30,9 @@ The configuration of a respkv node.
 
     respkv server /path/to/respkv.conf [--directive value ...]
 
-This file is generated. Every line shows the default, so you only need the lines that you change. \
-docs/configuration.md lists all directives in tables.
+This file is generated. Every line but `edit-quorum majority` shows the default, so you only need the lines that you \
+change. Those that concern the cluster or its passwords are commented out, so that this file changes nothing if it \
+replaces that of a member by mistake. docs/configuration.md lists all directives in tables.
 
 Each line has the name of a directive, in any case, and its arguments. Put an argument with blanks between double \
 quotes, where \\n, \\t and \\xHH are understood, or between single quotes. `include PATH` reads another file, or \
@@ -41,8 +43,8 @@ a byte order mark. With all that it includes, it may have 4 MB.
 Numbers of bytes may have a unit: 1k is 1000 bytes and 1kb is 1024 bytes, and so on for m, mb, g and gb.
 
 Scope `cluster`: all nodes have the same value, and CONFIG SET on any node changes it everywhere. The cluster \
-remembers the change and ignores this file from then on. Scope `node`: each node has its own value. "At start": \
-CONFIG SET cannot change it."""
+remembers the change, and a line of this file counts again only after an edit. Scope `node`: each node has its own \
+value. "At start": CONFIG SET cannot change it."""
 INCLUDES = """\
 INCLUDES
 
@@ -55,7 +57,7 @@ USERS = """\
 USERS
 
 `user NAME RULES` adds a user, with rules as in ACL SETUSER. Like the directives of the scope `cluster`, users \
-belong to the cluster: these lines only count when it is founded.
+belong to the cluster: these lines count when it is created, and after an edit (see edit-quorum).
 
     user alice on #<SHA-256 of the password> ~app:* +@all -@dangerous"""
 
@@ -143,9 +145,12 @@ def _entry(directive: AnyDirective, text: str) -> str:
         "Scope": f"{scope}, at start" if directive.at_start else scope,
     }
     summary = ". ".join(f"{name}: {fact}" for name, fact in facts.items() if fact) + "."
-    return "\n".join(
-        [_comment("\n\n".join([text, summary])), line_for(directive.name, directive.words(Settings().value(directive)))]
-    )
+    line = line_for(directive.name, directive.words(Settings().value(directive)))
+    if directive.name == EDIT_QUORUM:
+        line = line_for(EDIT_QUORUM, ["majority"])
+    elif directive.name in {*WATCHED, CHANNELS}:
+        line = f"#\n# {line}"
+    return "\n".join([_comment("\n\n".join([text, summary])), line])
 
 
 def _heading(text: str) -> str:

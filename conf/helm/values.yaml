@@ -35,7 +35,8 @@ storage:
   className: ""
 
 # Any directives of docs/configuration.md, written as in the file. A list gives one line for each item. A change
-# restarts one pod after the other.
+# restarts one pod after the other. Unless you set edit-quorum, it is majority: an edited user or directive of the
+# cluster counts once most pods have restarted.
 #   config:
 #     write-quorum: all
 #     db1-consistency: linearizable

@@ -163,7 +163,8 @@ class LocalCluster:
         """
         held = {node: read_text(node.conf_path) for node in self.nodes}
         # A new node begins with the file of another one, so it gets the secret, and directives such as a password.
-        model = next(filter(None, held.values()), f"{CONF_HEADING}cluster-secret {secrets.token_hex(SECRET_BYTES)}\n")
+        first = f"{CONF_HEADING}cluster-secret {secrets.token_hex(SECRET_BYTES)}\nedit-quorum majority\n"
+        model = next(filter(None, held.values()), first)
         confs = {node: with_directives(text or model, self._directives_for(node)) for node, text in held.items()}
         for node, text in confs.items():
             wanted = check_conf(str(node.conf_path), text).replication_factor

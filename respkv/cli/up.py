@@ -31,6 +31,7 @@ from respkv.cli.readiness import problem_among
 from respkv.client.connection import LOOPBACK, connect
 from respkv.client.units import show_nodes
 from respkv.config.conf_file import settings_in
+from respkv.config.conf_lines import FACTOR
 from respkv.config.database_directives import OF_DATABASES
 from respkv.config.directives import ACCEPTED
 from respkv.config.ports import SENTINEL, SHARD, STANDALONE
@@ -38,6 +39,8 @@ from respkv.errors import ConfigurationError, RefusedError
 from respkv.server.config_file import read_files
 
 TICK_S = 0.1
+EDITS_S = 2.0
+"""How long the nodes may take to agree on the edits of their files, once they are up."""
 PATIENCE_S = 10.0
 LOG_LINES_SHOWN = 5
 ADDRESSES_SHOWN = 3
@@ -314,10 +317,16 @@ def unmet_directives(cluster: LocalCluster, node: NodeFolder) -> list[str]:
     names = [name for name in cluster.directives if ACCEPTED[name].is_shared or name in OF_DATABASES]
     if not names:
         return []
+    deadline = time.monotonic() + EDITS_S
     try:
         wanted = settings_in(str(node.conf_path), read=read_files)
         with connect(cluster.address_of(node)) as client:
-            in_force = {name: client.execute_command("CONFIG", "GET", name)[1].decode() for name in names}
+            while True:
+                in_force = {name: client.execute_command("CONFIG", "GET", name)[1].decode() for name in names}
+                edited = [name for name in names if ACCEPTED[name].is_shared and name != FACTOR]
+                if time.monotonic() > deadline or all(in_force[name] == wanted.show(name) for name in edited):
+                    break
+                time.sleep(EDITS_S / 40)
     except (ConfigurationError, redis.RedisError, OSError):
         # The log of each node says it too.
         return []

@@ -111,8 +111,9 @@ stands for `hold-format`. `dbN` and `shards=COUNT` are the linearizable database
 and the ring lacks. Readers ignore words that they do not know. Missing as long as there never was one."""
 HOLD = "hold"
 PROTECTION = "protection"
-"""WORD,WORD: `password` if only its own `requirepass` protects it, and `rewrite` if a changed password, secret or
-`tls-cluster` is not in its file. Missing as long as neither was true."""
+"""WORD,WORD: `password` if only its own `requirepass` protects it, `revoked` if that was replaced on another node,
+`rewrite` if a changed password, secret or TLS directive is not in its file, and `files` if its files differ from those
+of other members. Missing as long as none was true."""
 LOWEST_W = "lowest_w"
 """NOW,SEEN: the lowest W that is in force on it, and the lowest that it has seen (see `repair.lowest_quorums`)."""
 DEAD_KEYS = "dead_keys"

@@ -11,9 +11,11 @@
 `memory` divides `maxmemory`, and has the formula for the memory of a process.
 `shared_config` is the versioned config that all nodes share. `founders` reads the addresses in `cluster-nodes`.
 `index_definitions` is its part with the search indexes.
-`origins` knows which node has changed a user or a shared directive, and decides between concurrent edits.
+`origins` knows which node has changed a user or a shared directive.
 `earlier_policies` finds the databases that keep their keys because their policy is older than release 0.6.0.
-`last_start` remembers the configuration, so that the next start can tell which lines were edited.
+`conf_lines` has the lines of a node's files that concern the cluster, and `baseline` what all files last agreed on.
+`last_start` remembers those lines, so that the next start can tell which were edited, and vote on them.
+`revocations` remembers the passwords that were taken from users.
 `quoting` splits lines into words. `conf_file` reads redis.conf and the command line, and does CONFIG REWRITE.
 `includes` finds the files that a configuration includes, and reads single directives from them.
 """

@@ -3,7 +3,7 @@
 `node`        runs a turn, and has the order of the machines; `turns` defines what goes in and what comes out.
 `wiring`      builds and connects everything, from a `start_state`.
 `startup`     decides how a node starts, from what its directory holds; `restore` rebuilds its memory.
-`edits`       gives the cluster the lines of the configuration that were edited since the last start.
+`edits`       lets the members decide on the lines of their files that were edited.
 `stopping`    decides when it stops, and what it finishes before.
 `stop_order`  delays a stop until the other nodes can do without this one.
 `clients`     serves clients, and `peers` serves other nodes.

@@ -8,7 +8,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from respkv import formats
+from respkv.config.conf_lines import ConfLines
 from respkv.config.founders import MemberAddress
+from respkv.config.last_start import LastStart
 from respkv.config.settings import Settings
 from respkv.config.shared_config import SharedConfig
 from respkv.placement.ring import Ring
@@ -40,3 +42,5 @@ class StartState:
     """What INFO shows of the process."""
     directory_format: int = formats.BASE
     newest_format: int = formats.NEWEST
+    conf_lines: ConfLines = field(default_factory=ConfLines)
+    last_start: LastStart = field(default_factory=LastStart)

@@ -15,8 +15,8 @@ from typing import Final, Protocol
 
 from respkv.cluster.adoption import Candidate
 from respkv.cluster.detector import BUSY_INTERVAL_S
+from respkv.config.conf_lines import ConfLines, changed_in
 from respkv.config.founders import MemberAddress
-from respkv.config.last_start import changed_in
 from respkv.ids import NodeId
 from respkv.node import turns
 from respkv.node.node import Node
@@ -204,11 +204,12 @@ class Process(Machine):
         disk = self.disk
         scenario = self._scenario.configured(self.edits) if self.edits else self._scenario
         settings = scenario.settings(region=self.region, index=self.index)
+        given = {name: settings.show(name) for name in scenario.directives} | changed_in(settings)
         startup = Startup(
             replace(self._address, node=self.me),
             settings=settings,
             files=disk.files,
-            given={name: settings.show(name) for name in scenario.directives} | changed_in(settings),
+            lines=ConfLines.of(given, {}, read_ms=wall_ms),
             wall_ms=wall_ms,
             newest_format=self.newest_format,
         )

@@ -4,7 +4,6 @@ import json
 import re
 from pathlib import Path
 
-from respkv.config.last_start import LastStart
 from respkv.node.clients.command_stats import report_bug
 from respkv.server.config_file import ConfigFile
 from tests.support.harness import Connection, World
@@ -97,14 +96,14 @@ def test_a_password_that_is_not_in_the_file_is_remembered_and_reported(tmp_path:
     (tmp_path / "respkv.conf").write_text("port 7001\n")
     context.facts["config"] = ConfigFile(str(tmp_path / "respkv.conf"))
     client("CONFIG", "SET", "requirepass", "secret")
-    assert context.last_start.kept_password(LastStart())
+    assert context.last_start.set_password
     assert unfinished(world, client) == ["", "password,rewrite"]
     client("CONFIG", "SET", "requirepass", "")
-    assert not context.last_start.kept_password(LastStart())
+    assert not context.last_start.set_password
     assert unfinished(world, client) == ["", ""]
     client("CONFIG", "SET", "requirepass", "secret")
     client("CONFIG", "REWRITE")
-    assert unfinished(world, client) == ["", "password"]
+    assert unfinished(world, client) == ["", "password,files"]
 
 
 def test_acl_load_gives_all_nodes_a_password_that_is_the_requirepass_of_one(tmp_path: Path) -> None:

@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from respkv.config.conf_file import configure, lines_of
+from respkv.config.conf_file import configure
+from respkv.config.conf_lines import ConfLines
 from respkv.config.database_directives import OF_DATABASES
 from respkv.config.directive import (
     INT64_MAX,
@@ -164,14 +165,15 @@ def test_documentation_names_only_directives_that_exist(directive: AnyDirective)
 
 
 @pytest.mark.slow
-def test_reference_file_is_up_to_date_and_sets_every_directive_to_its_default() -> None:
+def test_reference_file_is_up_to_date_and_shows_every_default_but_proposes_none() -> None:
     text = CONF.read_text()
     assert text == reference_conf(), "run tools/generate_conf.py"
-    start = configure(["respkv.conf"], read=lambda path: [(path, text)])
+    active = configure(["respkv.conf"], read=lambda path: [(path, text)]).values
+    assert ConfLines.of(active, {}).values == {"edit-quorum": b"majority"}
+    entries = [entry.split("\n")[-1].removeprefix("# ") for entry in text.strip().split("\n\n") if "Scope:" in entry]
+    start = configure(["respkv.conf", "--edit-quorum", "one"], read=lambda path: [(path, "\n".join(entries))])
     assert start.settings == Settings()
     assert list(start.given) == [directive.name for directive in DIRECTIVES]
-    lines = text.split("\n")
-    assert all(lines[line.number - 2].startswith("#") for line in lines_of(text, source="respkv.conf"))
 
 
 def matches(pattern: bytes, name: bytes) -> bool:
@@ -203,6 +205,7 @@ def test_config_get_returns_exact_names_as_they_were_asked_for() -> None:
 def test_config_get_finds_names_and_aliases_by_pattern() -> None:
     found = Settings().matching([b"*QUORUM*", b"read-quorum", b"*n-val*"], matches=matches)
     names = [
+        b"edit-quorum",
         b"read-quorum",
         b"write-quorum",
         b"primary-read-quorum",

@@ -14,8 +14,8 @@ from respkv.cluster.published import DISK
 from respkv.cluster.ring_paxos import Votes
 from respkv.cluster.state import NODE_FILE, RING_FILE, SHARED_CONFIG_FILE, VOTES_FILE
 from respkv.config import shared_config
+from respkv.config.conf_lines import ConfLines
 from respkv.config.founders import MemberAddress
-from respkv.config.last_start import LastStart
 from respkv.config.settings import Settings
 from respkv.node import turns
 from respkv.node.membership.addresses import ADDRESSES_FILE, GUEST_S, MEET_S, MEETINGS_MAX, decode_addresses
@@ -102,7 +102,7 @@ def start_after_leaving(addresses: bytes) -> tuple[Startup, Node]:
     )
     about = {SHARED_CONFIG_FILE: shared_config.encode(value), VOTES_FILE: b"old votes", COMPLETE_NAME: b"1"}
     files = {RING_FILE: b"", ADDRESSES_FILE: addresses, **about}
-    startup = Startup(dataclasses.replace(ME, zone="z1"), settings=settings, files=files, users=USERS)
+    startup = Startup(dataclasses.replace(ME, zone="z1"), settings=settings, files=files, lines=ConfLines.of({}, USERS))
     assert startup.set_aside_reason == "it belongs to no cluster any more"
     files = {name: content for name, content in files.items() if name not in startup.obsolete_files} | startup.new_files
     assert about.keys() & files.keys() == {COMPLETE_NAME}
@@ -318,7 +318,7 @@ def test_a_node_says_that_there_are_more_founders_than_partitions() -> None:
 def test_no_cluster_is_founded_with_rules_about_databases_that_a_founder_would_not_know() -> None:
     me, earlier = dataclasses.replace(ME, node="0" * 40), formats.DATABASE_RULES.format - 1
     users = {"default": b"on nopass ~* db=1 +@all", "other": b"on nopass ~* +@all"}
-    startup = Startup(me, settings=Settings(), files={}, users=users)
+    startup = Startup(me, settings=Settings(), files={}, lines=ConfLines.of({}, users))
     node = build(startup, startup.new_files, listed=[ME, FORMER])
     digest = node.founding.digest()
     answer = Application(FORMER.host, FORMER.port, FORMER.cluster_port, "", True, digest, newest_format=earlier)
@@ -353,14 +353,14 @@ def test_a_fresh_node_belongs_to_a_cluster_only_once_its_ring_is_saved() -> None
     [
         ({"requirepass": "secret"}, None, False),
         ({"requirepass": "secret"}, "other", True),
-        ({"requirepass": "secret"}, "", True),
+        ({"requirepass": "secret"}, "", False),
         ({}, None, True),
     ],
 )
-def test_a_node_without_its_line_for_the_password_cannot_join_members_that_rely_on_one(members, own, joins):
+def test_a_node_without_a_password_cannot_join_members_that_rely_on_one(members, own, joins):
     world = World(2, **members)
     node = world.add(**({"requirepass": own} if own else {})).node
-    node.context.last_start = LastStart.of(node.me, directives={} if own is None else {"requirepass": own}, users={})
+    node.context.conf_lines = ConfLines.of({} if own is None else {"requirepass": own}, {})
     world.run(PATIENCE_S + 1)
     assert node.cluster.is_founded == joins
     assert sum("would let anybody in" in text for _, text in world.events) == (0 if joins else 3)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from respkv.config.settings import Settings
-from respkv.node.edits import EDITED
+from respkv.node.edits.notices import FILES
 from respkv.server.logfile import LEVELS, SAME_LINES_PER_WINDOW, SIGNS, LogFile
 
 
@@ -83,7 +83,7 @@ def test_repeated_lines_are_left_out_but_no_edit(tmp_path: Path) -> None:
     settings.update({"logfile": str(tmp_path / "log")})
     with contextlib.closing(LogFile(settings)) as logfile:
         for database in range(16):
-            logfile.write("notice", f"{EDITED}: db{database}-write-quorum is now all")
+            logfile.write("notice", f"{FILES}: db{database}-write-quorum is now all")
             logfile.write("notice", f"client {database} has left")
     text = (tmp_path / "log").read_text()
-    assert (text.count(EDITED), text.count("has left")) == (16, SAME_LINES_PER_WINDOW)
+    assert (text.count(FILES), text.count("has left")) == (16, SAME_LINES_PER_WINDOW)

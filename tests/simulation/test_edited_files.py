@@ -20,6 +20,7 @@ def restart(scene: Scene, index: int, directives: dict[str, str]) -> None:
 
 def assert_everywhere(scene: Scene, expected: dict[str, str]) -> None:
     scene.wait_for_rest()
+    scene.run(1.0)  # The members poll each other in the background.
     scene.wait_until(lambda: not any(node.cluster.config.transition for _, node in scene.world.nodes()))
     scene.wait_for_one_config()
     for _, node in scene.world.nodes():
@@ -59,7 +60,7 @@ def test_an_edit_loses_against_a_command_that_its_node_has_missed() -> None:
     for _ in range(2):
         restart(scene, 2, {"max-siblings": "7"})
         assert_everywhere(scene, {"max-siblings": "5"})
-    assert len([line for _, line in scene.world.trace.lines if "its own edit is undone" in line]) == 1
+    assert len([line for _, line in scene.world.trace.lines if "but the cluster has a newer change" in line]) == 2
     restart(scene, 2, {"max-siblings": "8"})
     assert_everywhere(scene, {"max-siblings": "8"})
 
@@ -91,7 +92,8 @@ def test_every_node_logs_each_change_with_its_origin_and_without_secrets() -> No
         f"user app is defined, by ACL SETUSER on {first}": 2,
         "read-repair is now async (was blocking), by CONFIG SET on this node": 1,
         f"read-repair is now async (was blocking), by CONFIG SET on {first}": 2,
-        f"max-siblings is now 7 (was 100), by an edit of the configuration on {third}": 2,
+        "max-siblings is now 7 (was 100), by an edit of the files on this node": 1,
+        f"max-siblings is now 7 (was 100), by an edit of the files on {third}": 2,
         "user app is deleted, by ACL DELUSER on this node": 1,
         f"user app is deleted, by ACL DELUSER on {second}": 2,
     }
@@ -109,26 +111,29 @@ def test_a_founder_without_users_gets_those_of_the_other_founders() -> None:
 
 
 @pytest.mark.slow
-def test_an_edit_of_a_node_that_is_cut_off_counts_at_once_and_outlasts_what_the_others_do() -> None:
+def test_an_edit_of_a_node_that_is_cut_off_waits_until_it_reaches_a_member() -> None:
     scene = Scene(nodes=3)
     scene.cut(*both_ways(2, 0, 1))
     restart(scene, 2, {"write-quorum": "one"})
     scene.run(10.0)
     assert scene.ask(0, "CONFIG SET read-repair async", "FLUSHALL") == [b"OK", b"OK"]
-    assert scene.ask(2, "SET k v", "FLUSHALL") == [b"OK", b"OK"]
+    assert scene.ask(2, "CONFIG GET write-quorum") == [[b"write-quorum", b"quorum"]]
+    assert any("That edit waits until another member answers" in line for _, line in scene.world.trace.lines)
     scene.mend(*both_ways(2, 0, 1))
     assert_everywhere(scene, {"read-repair": "async", "write-quorum": "one"})
 
 
 @pytest.mark.slow
-def test_an_edit_that_a_missed_change_has_made_impossible_gives_way() -> None:
+def test_an_edit_that_a_missed_change_has_made_impossible_waits() -> None:
     scene = Scene(nodes=3)
     scene.process(2).kill()
     scene.run(5.0)
     assert scene.ask(0, "CONFIG SET primary-read-quorum 2") == [b"OK"]
     restart(scene, 2, {"read-quorum": "one"})
     assert_everywhere(scene, {"primary-read-quorum": "2", "read-quorum": "quorum"})
-    assert any("read-quorum is now quorum" in line for _, line in scene.world.trace.lines)
+    assert any(
+        "read-quorum has to wait: primary-read-quorum 2 is more than" in line for _, line in scene.world.trace.lines
+    )
 
 
 @pytest.mark.slow

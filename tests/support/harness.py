@@ -61,6 +61,8 @@ class Process:
         self.scans_total = 0
         self.freezes_total = 0
         self.tables: dict[int, dict[bytes, bytes]] = defaultdict(dict)
+        self.files: dict[str, bytes] = {}
+        """The small files that the node has saved."""
         self.replies: dict[int, bytearray] = defaultdict(bytearray)
         self.closed: set[int] = set()
         self.turned_away: list[str] = []
@@ -103,7 +105,8 @@ class Process:
         self.turned_away += out.peer_closes
         if out.sync:
             self.world.finish(self, (turns.LOG_DURABLE, out.sync))
-        for name, _ in out.saves:
+        for name, content in out.saves:
+            self.files[name] = content
             self.world.finish(self, (turns.SAVED, name))
         for work, done in out.threads:
             self.world.work(self, work, done)

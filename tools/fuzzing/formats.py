@@ -13,6 +13,7 @@ import lzf  # type: ignore[import-not-found]
 
 from respkv.config import shared_config
 from respkv.config.conf_file import Start, configure, line_for, rewrite
+from respkv.config.conf_lines import ConfLines
 from respkv.config.directives import DIRECTIVES
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
@@ -252,7 +253,7 @@ def _read_in_folder(path: str) -> Iterable[tuple[str, str]]:
 def _found_cluster(start: Start) -> dict[str, bytes]:
     """Return the users. The next start and other nodes must be able to read what a node makes of its configuration."""
     users = read_users(start)
-    Startup(_ADDRESS, settings=start.settings, files={}, given=start.values, users=users)
+    Startup(_ADDRESS, settings=start.settings, files={}, lines=ConfLines.of(start.values, users))
     with no_refusal():
         shared_config.decode(shared_config.encode(shared_config.founding_config(start.settings, users)))
     return users

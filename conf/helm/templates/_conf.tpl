@@ -61,6 +61,9 @@ port {{ $onlyTls | empty | ternary 6379 0 }}
 cluster-port 16379
 cluster-nodes{{ range until 3 }} {{ $name }}-{{ . }}.{{ include "respkv.domain" $ }}:{{ $port }}{{ end }}
 dir /data/respkv
+{{- if kindIs "invalid" (index .Values.config "edit-quorum") }}
+edit-quorum majority
+{{- end }}
 {{- if kindIs "invalid" .Values.config.maxmemory }}
 maxmemory {{ include "respkv.maxmemory" . }}mb
 {{- end }}

@@ -53,7 +53,7 @@ class Application(msgspec.Struct, frozen=True, array_like=True):
     region: Annotated[str, Meta(pattern=r"^([A-Za-z][A-Za-z0-9_.-]*)?\Z", max_length=REGION_LEN_MAX)] = ""
     """Its directive `region`. Releases before 0.4.0 neither send nor read this field."""
     omits_password: bool = False
-    """Whether it is fresh, and its configuration lacks `requirepass`. Releases up to 0.6.0 neither send nor read it."""
+    """Whether it is fresh, and has no `requirepass`. Releases up to 0.6.0 neither send nor read it."""
     machine: Text = ""
     """The name of its machine. Releases up to 0.6.0 neither send nor read it."""
 
