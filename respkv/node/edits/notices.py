@@ -21,7 +21,8 @@ FILES: Final = "the configuration"
 def at_start(lines: ConfLines, last: LastStart, config: SharedConfig, settings: Settings) -> Iterator[tuple[str, str]]:
     """Yield the level and the text of each message. `settings` must still have the values of the files."""
     yield from (("warning", text) for text in _about_lost_lines(last, config, settings))
-    if last.set_password and not settings.requirepass and PASSWORD not in last.edits:
+    is_emptied = PASSWORD in lines.values and PASSWORD in last.edits
+    if last.set_password and not settings.requirepass and not is_emptied:
         said = f"{PASSWORD} is {'empty in' if PASSWORD in lines.values else 'missing from'} the configuration"
         advice = f'To do without one, use CONFIG SET {PASSWORD} ""'
         yield "warning", f"{said}, so this node keeps its former password. {advice}"
