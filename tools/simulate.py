@@ -7,6 +7,7 @@ python tools/simulate.py --seeds 1:200 --linearizable     # short seeds with a l
 python tools/simulate.py --seeds 1:200 --regions          # short seeds with two or three regions
 python tools/simulate.py --seeds 1:200 --mixed            # seeds that draw all features, and how often pairs met
 python tools/simulate.py --seeds 1:200 --mixed --paged    # seeds of any kind, with mostly large collections
+python tools/simulate.py --seeds 1:200 --operator         # seeds in which an operator changes files and nodes
 python tools/simulate.py --planted                        # check that planted bugs are found
 python tools/simulate.py --planted --regions              # show how soon seeds find those that concern regions
 python tools/simulate.py --planted --mixed                # the same for those that need two features
@@ -37,6 +38,7 @@ if "--planted" not in sys.argv:
 from respkv.simulation.features import PAIRS, Encounter, Feature, Pair
 from respkv.simulation.linearizable_scenario import draw_linearizable
 from respkv.simulation.mixed_scenario import draw_mixed
+from respkv.simulation.operator_scenario import draw_operator
 from respkv.simulation.paging_scenario import mostly_collections
 from respkv.simulation.region_scenario import draw_regions
 from respkv.simulation.scenario import Scenario
@@ -70,6 +72,8 @@ def play_seed(seed: int, options: argparse.Namespace, *, keep_trace: bool = Fals
         scenario = draw_linearizable(seed, nodes=options.nodes, has_shards=Feature.SHARDS in options.forced)
     elif options.regions:
         scenario = draw_regions(seed)
+    elif options.operator:
+        scenario = draw_operator(seed)
     elif options.mixed:
         scenario = draw_mixed(seed, forced=[Feature(name) for name in options.forced])
     else:
@@ -208,6 +212,7 @@ def main(arguments: list[str]) -> int:
     kinds.add_argument("--linearizable", action="store_true", help="play short seeds with a linearizable database")
     kinds.add_argument("--regions", action="store_true", help="play short seeds with two or three regions")
     kinds.add_argument("--mixed", action="store_true", help="play seeds that draw each feature independently")
+    kinds.add_argument("--operator", action="store_true", help="play an operator's right and wrong actions on files")
     parser.add_argument(
         "--with",
         dest="forced",
@@ -231,6 +236,8 @@ def main(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     if (options.regions or options.mixed) and options.nodes:
         parser.error("--nodes cannot be used with --regions or --mixed: the seed decides the size of each region")
+    if options.operator and (options.nodes or options.forced or options.paged):
+        parser.error("--nodes, --with and --paged cannot be used with --operator: these seeds have no load")
     if options.forced and options.regions:
         parser.error("--with cannot be used with --regions")
     known = list(Feature if options.mixed else [Feature.SHARDS] if options.linearizable else RARE)

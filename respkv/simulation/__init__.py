@@ -60,6 +60,14 @@ Mixed seeds:
 `edits`           files are edited, and the check that the last change of a directive stays
 `observer`        notes the effects of features from the counters of the nodes
 
+An operator and the files of nodes:
+
+`config_files`       the configuration file and the ACL file of a node, as texts
+`operator_scenario`  what a seed means with `--operator`
+`operator_desk`      the operator's machines, and what they show to a client
+`operator_run`       the operator's right and wrong actions
+`operator_promises`  what the operator has asked for, and the checks of what nodes show
+
 Large collections:
 
 `paging_scenario`   how seeds draw tiny sections and their faults, and what a seed means with `--paged`

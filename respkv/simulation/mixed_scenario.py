@@ -94,6 +94,8 @@ def draw_without_stock(seed: int, *, forced: Collection[Feature] = (), without: 
         fields=Feature.FIELD_EXPIRY in features,
     )
     scenario = _with_databases(scenario, rng)
+    if Feature.EDITS in features and random.Random(f"edit quorum {seed}").random() < 0.5:
+        scenario = scenario.configured({"edit-quorum": "majority"})
     if Feature.REGIONS in features:
         scenario = _with_regions(scenario, rng)
     if Feature.BACKUPS in features:

@@ -17,6 +17,7 @@ from respkv.cluster.adoption import Candidate
 from respkv.cluster.detector import BUSY_INTERVAL_S
 from respkv.config.conf_lines import ConfLines, changed_in
 from respkv.config.founders import MemberAddress
+from respkv.config.settings import Settings
 from respkv.ids import NodeId
 from respkv.node import turns
 from respkv.node.node import Node
@@ -25,6 +26,7 @@ from respkv.node.startup import Startup
 from respkv.node.upkeep.table_survey import ROWS_PER_STEP, SPARING_ROWS_PER_STEP
 from respkv.repair.moving import MOVED_FILE
 from respkv.repair.rebuild import REBUILT_FILE
+from respkv.simulation.config_files import ConfigFiles
 from respkv.simulation.disk import Disk, ProcessDied
 from respkv.simulation.features import Feature
 from respkv.simulation.feed_copy import FeedCopy
@@ -82,6 +84,9 @@ class WallClock:
 
 class Process(Machine):
     """A machine with a disk and a clock that runs one process after another."""
+
+    config_files: ConfigFiles | None = None
+    """If a machine is given these, they replace the directives of the scenario and `edits`."""
 
     def __init__(
         self,
@@ -200,16 +205,22 @@ class Process(Machine):
         assert isinstance(other, Process)
         return other.address.place in {address.place for address in self.node.addresses.to_dial()}
 
-    def _build(self, now: float, wall_ms: int) -> Node:
-        disk = self.disk
+    def _read_configuration(self, wall_ms: int) -> tuple[Settings, ConfLines]:
+        if self.config_files is not None:
+            return self.config_files.read(wall_ms)
         scenario = self._scenario.configured(self.edits) if self.edits else self._scenario
         settings = scenario.settings(region=self.region, index=self.index)
         given = {name: settings.show(name) for name in scenario.directives} | changed_in(settings)
+        return settings, ConfLines.of(given, {}, read_ms=wall_ms)
+
+    def _build(self, now: float, wall_ms: int) -> Node:
+        disk = self.disk
+        settings, lines = self._read_configuration(wall_ms)
         startup = Startup(
             replace(self._address, node=self.me),
             settings=settings,
             files=disk.files,
-            lines=ConfLines.of(given, {}, read_ms=wall_ms),
+            lines=lines,
             wall_ms=wall_ms,
             newest_format=self.newest_format,
         )
@@ -220,14 +231,21 @@ class Process(Machine):
         disk.files.update(startup.new_files)
         restoration = startup.restore(disk.records(), now=now, connect=self._connect)
         disk.read_newest()
-        restoration.read_tables(disk, rows_max=scenario.rows_before_serving)
+        restoration.read_tables(disk, rows_max=self._scenario.rows_before_serving)
         self._feed_copy = FeedCopy(restoration.store, disk, report=self._report)
         damages, disk.damages = disk.damages, []
         if damages:
             disk.files.pop(COMPLETE_NAME, None)
             disk.files[DAMAGE_KNOWN_NAME] = "\n".join(damages).encode()
         node = startup.build_node(
-            restoration, files=disk.files, damages=damages, listed=self._listed, rng=self._rng, now=now, wall_ms=wall_ms
+            restoration,
+            files=disk.files,
+            damages=damages,
+            listed=self._listed,
+            rng=self._rng,
+            now=now,
+            wall_ms=wall_ms,
+            facts=None if self.config_files is None else self.config_files.facts(),
         )
         if self.section_faults is not None:
             self.section_faults.guard(node.store)
@@ -469,6 +487,8 @@ class Process(Machine):
         for level, text in departures.events:
             self._on_event(level, text)
         if departures.stop is not None:
+            if departures.stop == turns.START_AGAIN and self.config_files is not None and self.node is not None:
+                self.config_files.keep(self.node.settings, self.node.context.conf_lines)
             self.kill()
             self._schedule.after(self._restart_after_s, self._restart, self.incarnation)
 

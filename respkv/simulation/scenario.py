@@ -190,6 +190,9 @@ class Scenario:
     restores: int = 0
     """How many moments of each load are restored from an archive afterwards."""
 
+    actions: tuple[tuple[str, int], ...] = ()
+    """What an operator does in place of a load, each with the seed of its details (see `operator_run`)."""
+
     def region_of(self, index: int) -> str:
         return self.regions[index] if self.regions else ""
 
@@ -459,4 +462,5 @@ class Scenario:
             features.append(f"format={self.first_format}")
         directives = [f"{name}={text}" for name, text in self.directives.items()]
         faults = "+".join(self.random_faults) or ("no other faults" if self.faults else "healthy")
+        faults = f"{len(self.actions)} actions" if self.actions else faults
         return f"{self.nodes} nodes, {faults}, skew={self.skew_ms:.0f}ms {' '.join(features + directives)}"

@@ -21,6 +21,7 @@ from respkv.simulation.faults import Faults
 from respkv.simulation.features import Encounter, Pair
 from respkv.simulation.forgetting import Forgetting
 from respkv.simulation.linearizable_load import LinearizableLoad
+from respkv.simulation.operator_run import OperatorRun
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.sections_at_rest import check_sections
 from respkv.simulation.short_run import ShortRun
@@ -98,7 +99,9 @@ def _judge(scenario: Scenario, *, keep_trace: bool) -> Verdict:
     load = None if scenario.linearizable is None else LinearizableLoad(world, scenario.linearizable)
     backups, encounters = Backups(world), Encounters(world)
     try:
-        if scenario.regions or scenario.features:
+        if scenario.actions:
+            found = list(OperatorRun(world).play())
+        elif scenario.regions or scenario.features:
             found = _play_short(world, load, backups, encounters)
         elif scenario.clients or load is None:
             found = _play(world, load, backups)

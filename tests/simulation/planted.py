@@ -65,6 +65,7 @@ from tests.simulation import (
     test_unions,
 )
 from tests.simulation import test_direct_rows as direct
+from tests.simulation import test_operator_seeds as operator
 from tests.simulation import test_rare_ring_changes as rare_rings
 from tests.simulation import test_sections as paged
 from tests.simulation import test_shard_rules as shard_rules
@@ -80,6 +81,7 @@ from tests.simulation.bugs import (
     decided_copies,
     direct_rows,
     documents,
+    edits,
     far_repair,
     field_expiry,
     filters,
@@ -110,6 +112,7 @@ FILES = (
     decided_copies,
     direct_rows,
     documents,
+    edits,
     far_repair,
     field_expiry,
     filters,
@@ -396,6 +399,12 @@ SCENES: dict[str, Callable[[], None]] = {
         partial(test_refusals.test_a_move_between_leaders, is_last=True),
         *("SET {a} v", "RENAME {a} {b}", internal_names.PUT, internal_names.REMOVE),
     ),
+    "empty file counts as an edit": partial(operator.test_story, "empty files, by default"),
+    "lone node decides on its files": partial(operator.test_story, "a member with such files reaches nobody"),
+    "one file is a majority": partial(operator.test_story, "one of three members gets the files of another cluster"),
+    "one file is never enough": partial(operator.test_story, "one edited file is enough by default"),
+    "password goes with its line": partial(operator.test_story, "empty files, with the majority"),
+    "revoked password returns from a file": partial(operator.test_story, "a file with a revoked password is loaded"),
 }
 """Bugs that need a rare order of events, each with a test that plays this order step by step. Random seeds find the
 others."""

@@ -1,0 +1,52 @@
+"""What a seed means with `--operator`: a small cluster without load, and a list of an operator's actions."""
+
+from __future__ import annotations
+
+import random
+from typing import Final
+
+from respkv.simulation.scenario import Scenario
+
+ACTIONS: Final = {
+    "restart": 5,
+    "stop": 1,
+    "partition": 1,
+    "heal": 2,
+    "command": 3,
+    "set_password": 1,
+    "save": 2,
+    "load": 1,
+    "roll_out": 4,
+    "edit_one": 1,
+    "redeploy": 1,
+    "wrong_files": 3,
+    "mend": 2,
+    "join": 1,
+    "leave": 1,
+    "rebuild": 0.5,
+    "rolling_restart": 1,
+    "rest": 1,
+}
+"""The methods of `OperatorRun`, and how often each is drawn on average."""
+ACTIONS_COUNT: Final = 20
+SPARE_MACHINES: Final = 2
+
+
+def draw_operator(seed: int) -> Scenario:
+    rng = random.Random(f"operator scenario {seed}")
+    founders = rng.choice((1, 2, 2, 3, 3, 3, 3, 3, 4, 4, 5))
+    nodes = founders + SPARE_MACHINES
+    has_regions = founders > 1 and rng.random() < 0.25
+    # A seed that leaves some actions out plays longer sequences of the others.
+    weights = [weight * rng.choice((0, 1, 1, 3)) + 0.01 for weight in ACTIONS.values()]
+    names = rng.choices(list(ACTIONS), weights, k=ACTIONS_COUNT)
+    return Scenario(
+        seed=seed,
+        nodes=nodes,
+        newcomers=SPARE_MACHINES,
+        regions=tuple(("eu", "us")[index % 2] for index in range(nodes)) if has_regions else (),
+        round_trip_s=0.04,
+        look_s=0.25,
+        directives={"edit-quorum": rng.choice(("one", "majority"))},
+        actions=tuple((name, rng.randrange(1 << 30)) for name in names),
+    )

@@ -1,0 +1,45 @@
+"""Seeds in which an operator changes files and nodes, rightly and wrongly."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from respkv.simulation.operator_run import OperatorRun
+from respkv.simulation.operator_scenario import ACTIONS, draw_operator
+from respkv.simulation.verdict import play
+
+STORIES = {
+    "one of three members gets the files of another cluster": (1, [("wrong_files", 1)]),
+    "a member with such files reaches nobody": (51, [("wrong_files", 51)]),
+    "one edited file is enough by default": (11, [("edit_one", 11)]),
+    "a file with a revoked password is loaded": (7, [("command", 7), ("load", 7)]),
+    "empty files, with the majority": (5, [("wrong_files", 5)]),
+    "empty files, by default": (13, [("wrong_files", 13)]),
+}
+"""The seed of a cluster, and the few actions that replace its own. A change of the node does not shift them."""
+
+
+@pytest.mark.slow_cases
+@pytest.mark.parametrize("name", STORIES)
+def test_story(name):
+    seed, actions = STORIES[name]
+    assert play(replace(draw_operator(seed), actions=tuple(actions))).violations == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [4, 11])
+def test_a_whole_seed(seed):
+    assert play(draw_operator(seed)).violations == []
+
+
+def test_seeds_draw_every_action_with_both_settings_with_and_without_regions():
+    actions = {name for name in vars(OperatorRun) if not name.startswith("_")} - {"play"}
+    drawn = {
+        (name, scenario.directives["edit-quorum"], bool(scenario.regions))
+        for scenario in map(draw_operator, range(200))
+        for name, _ in scenario.actions
+    }
+    assert actions == set(ACTIONS)
+    assert len(drawn) == 4 * len(actions)
