@@ -47,7 +47,7 @@ MIXED_SHOWN_BY = {
     "cursor repeats a page": (14, 54, 84),
     "filter has the layers of one side": (113, 64, 85),
     "freeze leaves no entry": (27, 1),
-    "last section stays in the tables": (20,),
+    "last section stays in the tables": (62, 20),
     "later piece of a filter wins": (113, 156),
     "later score beats a better one": (13, 107, 147),
     "losing value of a document collected": (47, 16),
