@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from respkv.config.directives import SHARED
+from respkv.config.directives import BY_NAME, SHARED
 from respkv.config.settings import Settings
 
 USER: Final = "user "
@@ -42,6 +42,8 @@ class ConfLines:
     """For each line, the rules of the user, or the directive as CONFIG GET prints it."""
     sources: dict[str, list[str]] = field(default_factory=dict)
     """The lines of each source, including the directives that concern only this node."""
+    has_default_channels: bool = True
+    """Whether `acl-pubsub-default` is at its default. Losing its line then changes no user."""
     read_ms: int = 0
     """When the process has read its files."""
     is_new: bool = True
@@ -73,6 +75,7 @@ class ConfLines:
                 source.encode("utf-8", "backslashreplace").decode(): sorted(set(lines))
                 for source, lines in {**named, ACL_FILE: others}.items()
             },
+            has_default_channels=directives.get(CHANNELS) in {None, BY_NAME[CHANNELS].default},
             read_ms=read_ms,
         )
 

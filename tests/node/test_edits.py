@@ -187,6 +187,25 @@ def test_the_sample_file_on_one_member_neither_opens_it_nor_resets_a_quorum(tmp_
     assert (members.value(), members.accepted("default", "secret")) == ("all", before)
 
 
+@pytest.mark.slow
+def test_the_sample_file_of_release_7_changes_nothing_and_leaves_no_trace(tmp_path):
+    right = "w all; read-repair async; user app on >first"
+    members = Members(tmp_path, right)
+    members.start(2, 'requirepass ""; acl-pubsub-default resetchannels; w quorum; read-repair blocking')
+    assert (members.value(), users(members), members.warned("files")) == ("all", ["app"], [2])
+    members.start(2, right.replace("first", "second"))
+    assert (members.accepted("app", "first second"), members.warned("files")) == (["second"] * 3, [0, 1])
+
+
+@pytest.mark.slow
+def test_deleting_lines_with_defaults_leaves_no_warning_and_holds_up_no_edit(tmp_path):
+    defaults = "port 1; w quorum; read-repair blocking; acl-pubsub-default resetchannels"
+    members = Members(tmp_path, defaults, acl="user app on; user old on")
+    members.order(0, "CONFIG SET read-repair off")
+    members.roll("port 1", acl="user app on ~new")
+    assert (members.value("read-repair"), users(members), members.warned("files")) == ("off", ["app"], [])
+
+
 # --- Saves.
 
 

@@ -53,7 +53,8 @@ def _about_lost_lines(last: LastStart, config: SharedConfig, settings: Settings)
             advice = "To change them, use ACL DELUSER, ACL SETUSER or CONFIG SET"
             yield f"{said}, so the cluster keeps {some(names)}. {advice}"
         if CHANNELS in lost:
-            yield f"{CHANNELS} is missing with {source}, so no user's line counts as edited until it is given again"
+            said = f"{CHANNELS} is missing from {source}, which may change what the lines of users mean"
+            yield f"{said}. They count as edited only when it is given again, or after ACL LOAD"
 
 
 def some(names: Sequence[str]) -> str:

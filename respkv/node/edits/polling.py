@@ -20,7 +20,7 @@ from respkv.cluster.published import CONFIG_HASH
 from respkv.commands.server.requirepass import follow_own_password, publish_protection
 from respkv.commands.server.revoking import cluster_user
 from respkv.config import baseline, origins
-from respkv.config.conf_lines import EDIT_QUORUM, PASSWORD, USER
+from respkv.config.conf_lines import PASSWORD, USER
 from respkv.config.last_start import LAST_START_FILE, Edit
 from respkv.coordinator.rpc import is_error
 from respkv.engine.context import Context
@@ -109,10 +109,10 @@ class Polling:
             if context.conf_lines.is_recorded and not stamps.items() <= last.agreed.items():
                 last.agreed |= stamps
                 context.save_file(LAST_START_FILE, last.encode())
-        disputed = {*context.conf_lines.disputed}.intersection(self._undecided) | last.silent(context.conf_lines) - {
-            PASSWORD
-        }
-        context.conf_lines.disputed = sorted(line for line in disputed if not self._is_in_force(line))
+        disputed = [
+            line for line in context.conf_lines.disputed if line in self._undecided and not self._is_in_force(line)
+        ]
+        context.conf_lines.disputed = disputed + last.lost_in_force(context.conf_lines, config)
         follow_own_password(context)
         publish_protection(context)
 
@@ -200,11 +200,8 @@ class Polling:
     def _proposal(self, line: str, edit: Edit) -> Proposal:
         context, config = self._context, self._cluster.config
         value = context.conf_lines.values.get(line)
-        # A file that introduces `edit-quorum majority`, as the sample file does, is judged by it already.
-        is_introduced = line != EDIT_QUORUM and context.last_start.proposal(EDIT_QUORUM, config)
         needs_majority = (
             context.settings.edit_quorum == "majority"
-            or bool(is_introduced and context.conf_lines.text(EDIT_QUORUM) == "majority")
             or edit.is_doubtful
             or baseline.is_outdated(config, line, value, since=context.last_start.agreed.get(line, 0))
             or self._opens_node(line, value)
@@ -232,11 +229,16 @@ class Polling:
             self._say(
                 "proposed", f"{FILES} was edited in {some(proposed)}. That edit waits until another member answers"
             )
-        if ended := [line for line in disputed if line in context.last_start.edits and line not in proposed]:
+        edits = context.last_start.edits
+        current = [
+            line for line in disputed if line in edits and edits[line].baseline == baseline.stamp_of(config, line)
+        ]
+        if ended := [line for line in current if line not in proposed]:
             advice = "To set it after all, use CONFIG SET or ACL SETUSER"
             self._say("ended", f"{FILES} was edited in {some(ended)}, but the cluster has a newer change. {advice}")
-        if others := [line for line in disputed if line not in context.last_start.edits]:
-            self._say("others", f"{FILES} differs from that of other members in {some(others)}")
+        if others := [line for line in disputed if line not in current]:
+            advice = "Give all members the same lines, and restart them in turn"
+            self._say("others", f"{FILES} differs from that of other members in {some(others)}. {advice}")
 
     def _say(self, subject: str, text: str) -> None:
         if self._said.get(subject) != text:
