@@ -270,7 +270,14 @@ class OperatorRun:
 
     def _note_file(self, host: Host, *, is_acl: bool) -> None:
         """Note that a node has read or written one of its files."""
-        host.read = Texts(host.read.conf, host.right.acl) if is_acl else Texts(host.right.conf, host.read.acl)
+        former = host.read
+        if is_acl:
+            host.read = Texts(former.conf, host.right.acl)
+        else:
+            # CONFIG REWRITE neither reads nor writes the lines of users.
+            texts = Texts(host.right.conf, former.acl)
+            unread = [line for line in USERS if texts.value(line) != former.value(line)]
+            host.read = texts.edited({line: former.value(line) for line in unread})
         for line in (*USERS, PASSWORD) if is_acl else (*DIRECTIVES, PASSWORD):
             self._intentions.note_change(line)
 
