@@ -347,6 +347,16 @@ def test_acl_load_restores_no_requirepass_that_acl_save_has_written(tmp_path, wa
     assert members.accepted("default", "first second") == ["second"] * 3
 
 
+@pytest.mark.slow
+def test_an_outdated_file_restores_no_requirepass_that_a_command_has_replaced(tmp_path):
+    members = Members(tmp_path, f"{ADMIN}; requirepass first")
+    for index in range(3):
+        members.order(index, "CONFIG SET requirepass second", "CONFIG REWRITE")
+    for _ in range(2):
+        assert "because its password was revoked" in members.start(2, f"{ADMIN}; requirepass first")
+        assert members.accepted("default", "first second") == ["second"] * 3
+
+
 def as_release_7(members: Members, **fields: object) -> None:
     """Stop all members, and leave their small files as release 0.7.0 would."""
     for index, process in enumerate(members.processes):
