@@ -62,7 +62,7 @@ def test_settings_survive_restarts_and_reach_nodes_that_were_down(tmp_path: Path
                 lambda each=each: values_of(each, "read-quorum", "write-quorum", "max-siblings") == ["one", "all", "7"],
             )
         assert values_of(node, "timeout") == ["77"]
-        assert "max-siblings is now 7 in the whole cluster (was 100)" in node.log()
+        assert "max-siblings is now 7 (was 100), by an edit of the files" in node.log()
 
 
 @pytest.mark.slow
