@@ -142,7 +142,9 @@ class Edits(Programs):
             # The edit of one node counts as made just after the value that it replaces.
             ended_s[each.value] = ended_s.get(each.saved, each.ended) if each.readers_count == 1 else each.ended
         possible = {each.value for each in changes if ended_s[each.value] >= newest_s and self._may_win(each)}
-        possible -= {each.saved for each in certain if each.readers_count and self._must_win(each, changes)}
+        winners = [each for each in certain if each.readers_count and self._must_win(each, changes)]
+        # The last node of a rollout may have saved the new value already.
+        possible -= {each.saved for each in winners if each.saved != each.value}
         return possible | {each.value for each in changes if each.readers_count and not self._is_certain(each)}
 
     def _find_wrong_value(self, name: str) -> str:
