@@ -24,7 +24,7 @@ MAY_COMPARE = {
     "node/membership/newcomers.py",
     "cli/console/events.py",
     # An archive has formats of its own.
-    "archive/layout.py",
+    "backup/archive/layout.py",
     # The handshake, and the simulator's processes and links, which act like those of earlier releases.
     "transport/handshake.py",
     "server/links.py",

@@ -11,11 +11,14 @@ from typing import Annotated, Final
 import typer
 from rich.text import Text
 
-from respkv.archive import reading, times
-from respkv.archive.chains import Chain
-from respkv.archive.choice import Choice, Reason, Refusal, Request
-from respkv.archive.layout import Flush
-from respkv.archive.storage import Storage
+from respkv.backup.archive import reading, times
+from respkv.backup.archive.chains import Chain
+from respkv.backup.archive.choice import Choice, Reason, Refusal, Request
+from respkv.backup.archive.layout import Flush
+from respkv.backup.archive.storage import Storage
+from respkv.backup.archive_words import explain, show_stretches, show_time
+from respkv.backup.archived import Archived, ArchivedMoment, readable
+from respkv.backup.cut_file import write_cut
 from respkv.cli.archive_options import (
     LATEST,
     AtOption,
@@ -33,9 +36,6 @@ from respkv.config.conf_file import line_for
 from respkv.config.database_directives import LINEARIZABLE, SHARDS
 from respkv.config.directives import SHARED
 from respkv.config.settings import Settings
-from respkv.copying.archive_words import explain, show_stretches, show_time
-from respkv.copying.archived import Archived, ArchivedMoment, readable
-from respkv.copying.cut_file import write_cut
 from respkv.copying.tally import Tally
 from respkv.databases import DATABASES
 from respkv.engine.users import read_user

@@ -7,13 +7,13 @@ from typing import Annotated, Final
 
 import typer
 
-from respkv.archive.chains import clusters_in
-from respkv.archive.choice import Request
-from respkv.archive.urls import open_storage
+from respkv.backup.archive.chains import clusters_in
+from respkv.backup.archive.choice import Request
+from respkv.backup.archive.urls import open_storage
+from respkv.backup.archived import Archived
 from respkv.cli.copy_commands import TERMINAL
 from respkv.cli.extras import install_command
 from respkv.cli.output import progress_bar
-from respkv.copying.archived import Archived
 from respkv.errors import RefusedError
 
 LATEST: Final = "latest"

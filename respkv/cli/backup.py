@@ -7,11 +7,11 @@ from typing import Annotated
 
 import typer
 
+from respkv.backup.backups import write_backup
 from respkv.cli.copy_commands import TERMINAL, explaining_interrupts_of_file, report
 from respkv.client.connection import Address
 from respkv.client.redis_node import RedisNode
 from respkv.client.units import show_bytes
-from respkv.copying.backups import write_backup
 from respkv.copying.tally import Tally
 from respkv.errors import RefusedError
 

@@ -13,7 +13,9 @@ from typing import Final
 
 from redis.exceptions import NoPermissionError
 
-from respkv.archive.choice import Request, Target
+from respkv.backup.archive.choice import Request, Target
+from respkv.backup.archive_words import show_time
+from respkv.backup.archived import ArchivedMoment
 from respkv.cli.archive_options import (
     open_archive,
     parse_request,
@@ -22,8 +24,6 @@ from respkv.cli.copy_commands import TERMINAL
 from respkv.cli.output import say
 from respkv.client.redis_node import RedisNode, is_unknown
 from respkv.config.archive_url import is_bucket
-from respkv.copying.archive_words import show_time
-from respkv.copying.archived import ArchivedMoment
 from respkv.copying.redis_databases import find_databases, show_databases
 from respkv.copying.redis_indexes import find_indexes
 from respkv.copying.redis_masters import Masters

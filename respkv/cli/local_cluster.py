@@ -33,12 +33,12 @@ from respkv.config.founders import CLUSTER_PORT_OFFSET, PORT_MAX, MemberAddress,
 from respkv.config.ports import SENTINEL, SHARD, STANDALONE
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError, DamageError, RefusedError
-from respkv.migration.steps import awaits_migration
 from respkv.placement.decoding import decode_ring
 from respkv.placement.ring import Ring
 from respkv.server.config_file import ConfigFile, read_files
-from respkv.storage.files import LOCK_NAME, read_checked, replace_file
-from respkv.storage.format_file import refuse_newer_format
+from respkv.server.migration.steps import awaits_migration
+from respkv.storage.disk.files import LOCK_NAME, read_checked, replace_file
+from respkv.storage.disk.format_file import refuse_newer_format
 
 NODE_COUNT = 5
 REGION_NODE_COUNT = 3

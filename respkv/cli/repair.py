@@ -12,7 +12,7 @@ from rich.text import Text
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, JsonOption, print_json, print_parts, progress_bar
 from respkv.client.connection import Address, connect, explained, report_of
 from respkv.client.units import show_bytes
-from respkv.repair.anti_entropy import Progress
+from respkv.repair.anti_entropy.schedule import Progress
 
 POLL_S = 0.2
 

@@ -16,6 +16,8 @@ from typing import Annotated, cast
 
 import typer
 
+from respkv.backup.archived import ArchivedMoment
+from respkv.backup.cut_file import write_cut
 from respkv.cli import going_back
 from respkv.cli.archive_options import (
     AtOption,
@@ -35,8 +37,6 @@ from respkv.cli.copy_commands import (
 from respkv.cli.output import EXIT_PROBLEM, complain, progress_bar, say
 from respkv.client.connection import Address, UnreachableError, is_database_refused
 from respkv.client.redis_node import RedisNode, batched
-from respkv.copying.archived import ArchivedMoment
-from respkv.copying.cut_file import write_cut
 from respkv.copying.redis_databases import check_target, find_linearizable, show_databases
 from respkv.copying.redis_masters import Masters
 from respkv.copying.redis_source import BATCH_BYTES_MAX, READ_PIECE_BYTES, Item, LongItem

@@ -27,7 +27,7 @@ class LiveNodes:
         """Peers to which this node has an open link."""
         self.lost: frozenset[NodeId] = frozenset()
         """Members that were told to leave and have been away since. Nobody waits for their data. If they return,
-        `repair.cleanup` hands it over. Only `repair.downtime` changes this."""
+        `repair.rebalancing.cleanup` hands it over. Only `repair.rebuilding.downtime` changes this."""
 
     def usable(self) -> frozenset[NodeId]:
         """Return the nodes that take requests now, including this one."""

@@ -35,7 +35,6 @@ from respkv.errors import (
     TransactionAbortedError,
     WrongTypeError,
 )
-from respkv.indexing import documents
 from respkv.keyspace import copying
 from respkv.keyspace.events import CALLED
 from respkv.keyspace.keyspace import Keyspace
@@ -87,6 +86,7 @@ from respkv.leader.waits import decode_wait
 from respkv.resp.numbers import parse_integer
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_2, OK, ONE, ZERO, array, bulk, bulks
+from respkv.search.cluster import documents
 from respkv.storage.section_rows import outline_of
 from respkv.transport import codec
 from respkv.versions.records import HASH, LIST, SET, STREAM, is_well_formed

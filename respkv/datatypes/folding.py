@@ -76,7 +76,7 @@ class FoldCandidates:
         """For each key the cells with too many totals. There are none if only its context is long."""
         self._count = 0
         self.far_leaders_count = 0
-        """How many other regions lead each key. Their totals and intervals stay. Set by `repair.shortening`."""
+        """How many other regions lead each key. Their totals and intervals stay. Set by `repair.reaping.shortening`."""
         self.with_receipts: dict[bytes, int] = {}
         """The keys that have receipts, with the stamp at which they were noted, in that order."""
 

@@ -32,7 +32,7 @@ from respkv.leader.executor import Executor
 from respkv.leader.internal_names import INSIDE, ISOLATE, MOVE, RELEASE, RESERVE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job
 from respkv.leader.waits import decode_wait
-from respkv.repair.collection_sync import CollectionSyncs
+from respkv.repair.anti_entropy.collection_sync import CollectionSyncs
 from respkv.resp.writer import OK
 from respkv.transport.steps import Pause, Steps, Until
 

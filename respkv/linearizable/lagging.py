@@ -15,7 +15,7 @@ from typing import Any, Final
 from respkv.background.local_node import LocalNode
 from respkv.ids import NodeId
 from respkv.linearizable.abstention import LAGGING, Abstention
-from respkv.repair.collection_sync import CollectionSyncs
+from respkv.repair.anti_entropy.collection_sync import CollectionSyncs
 from respkv.transport.steps import Pause, Step, Steps, Until
 
 PATIENCE_S: Final = 0.1

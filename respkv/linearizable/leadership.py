@@ -48,7 +48,7 @@ from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job, extra_time_s, is_deletio
 from respkv.linearizable.abstention import WRONG_CLOCK, Abstention
 from respkv.linearizable.lagging import Lagging
 from respkv.linearizable.majority_read import ask_majority
-from respkv.repair.collection_sync import CollectionSyncs
+from respkv.repair.anti_entropy.collection_sync import CollectionSyncs
 from respkv.resp.writer import INTERNAL_ERROR, OK
 from respkv.transport.backoff import Backoff
 from respkv.transport.bounds import bytes_in

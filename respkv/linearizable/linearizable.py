@@ -13,7 +13,7 @@ from respkv.leader.jobs import Job
 from respkv.linearizable.closings import Closings, RunningCommands
 from respkv.linearizable.leadership import Leaderships
 from respkv.linearizable.switching import Switching
-from respkv.repair.collection_sync import CollectionSyncs
+from respkv.repair.anti_entropy.collection_sync import CollectionSyncs
 from respkv.transport.rpc_methods import RpcHandler
 
 

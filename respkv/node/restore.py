@@ -75,7 +75,7 @@ SECTIONS_SHARE: Final = 8
 
 
 class TableReader(Protocol):
-    """The tables, as a start reads them. See `storage.tables.Tables`."""
+    """The tables, as a start reads them. See `storage.disk.tables.Tables`."""
 
     newest: NewestStamp
 

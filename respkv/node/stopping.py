@@ -27,7 +27,7 @@ from respkv.node.clients.admission import Admission
 from respkv.node.membership.handover import Handover
 from respkv.node.stop_order import StopOrder
 from respkv.node.upkeep.persistence import Persistence
-from respkv.repair.handoff import Handoff
+from respkv.repair.hints.handoff import Handoff
 from respkv.transport.steps import Pause, Step, Steps
 
 STEP_S: Final = 0.005

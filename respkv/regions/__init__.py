@@ -5,7 +5,7 @@
 `entrance`     receives the writes of other regions, which `coordinator.relay` sends.
 `acks`         finds out which other regions have all earlier writes, for WAIT.
 `arrivals`     finds out up to which time the writes of other regions have arrived.
-`comparisons`  decides when to compare with another region. `repair.far_exchange` does the comparing.
+`comparisons`  decides when to compare with another region. `repair.anti_entropy.far_exchange` does the comparing.
 
 A *far* node is in another region, and a *near* node is in the region of this node.
 """

@@ -1,6 +1,6 @@
 """Decide when this node compares its partitions with their leaders in other regions (anti-entropy). Pure.
 
-Relayed writes and their hints usually keep the regions equal. A comparison, which `repair.far_exchange` runs, delivers
+Relayed writes and their hints usually keep the regions equal. A comparison, which `repair.anti_entropy.far_exchange` runs, delivers
 the writes that they have missed. These events start one:
 
     when                                                     who compares            with
@@ -40,8 +40,8 @@ from respkv.cluster import published
 from respkv.cluster.members import ApplicationValue
 from respkv.coordinator.route_table import RouteTable
 from respkv.ids import NodeId
-from respkv.repair.exchange import ExchangeStats, OnExchanged
-from respkv.repair.far_exchange import FarExchange
+from respkv.repair.anti_entropy.exchange import ExchangeStats, OnExchanged
+from respkv.repair.anti_entropy.far_exchange import FarExchange
 
 LOOK_S: Final = 0.2
 GATHER_S: Final = 0.5

@@ -27,7 +27,7 @@ from respkv.coordinator.replica import NOT_HELD, QUEUE_FULL, Replica, decode_pai
 from respkv.datatypes.packed import outlives
 from respkv.errors import ClientError
 from respkv.ids import NodeId
-from respkv.repair.far_exchange import OnStored
+from respkv.repair.anti_entropy.far_exchange import OnStored
 from respkv.transport import frames
 from respkv.transport.steps import Steps, Until
 from respkv.versions.records import VERSION_BYTES, floor_of, has_dropped_value, is_collection

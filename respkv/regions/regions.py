@@ -17,8 +17,8 @@ from respkv.regions.arrivals import FarArrivals
 from respkv.regions.comparisons import FarComparisons
 from respkv.regions.entrance import Entrance
 from respkv.regions.joining import RegionJoining
-from respkv.repair.exchange import ExchangeStats
-from respkv.repair.far_exchange import FarExchangeServer
+from respkv.repair.anti_entropy.exchange import ExchangeStats
+from respkv.repair.anti_entropy.far_exchange import FarExchangeServer
 from respkv.transport.rpc_methods import RpcHandler
 
 

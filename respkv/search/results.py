@@ -16,7 +16,7 @@ import msgspec
 from respkv.errors import RefusalError
 
 HITS_MAX: Final = 10_000
-"""The limit on the hits or rows of one round of a query. `indexing.walks` gets more in several rounds."""
+"""The limit on the hits or rows of one round of a query. `search.cluster.walks` gets more in several rounds."""
 SPARE_MAX: Final = 2000
 """How many more hits a node can be asked for, to replace those that no longer match."""
 

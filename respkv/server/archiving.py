@@ -28,9 +28,16 @@ from respkv.errors import ConfigurationError
 from respkv.node.turns import THREAD_ENDED
 from respkv.server.children.launch import command_of
 from respkv.server.sockets import Sockets
-from respkv.storage.directory import state_path
-from respkv.storage.files import read_checked, write_atomic
-from respkv.storage.holds import ARCHIVE_BASE_HOLD, ARCHIVE_CLAIMS, ARCHIVE_HOLD, ARCHIVE_MOUNT, held_bytes, hold_path
+from respkv.storage.disk.directory import state_path
+from respkv.storage.disk.files import read_checked, write_atomic
+from respkv.storage.disk.holds import (
+    ARCHIVE_BASE_HOLD,
+    ARCHIVE_CLAIMS,
+    ARCHIVE_HOLD,
+    ARCHIVE_MOUNT,
+    held_bytes,
+    hold_path,
+)
 from respkv.storage.small_files import COPIED_NAME
 
 LOOK_S: Final = 0.5

@@ -67,7 +67,7 @@ class ConfigFile:
     def replace(self, text: str) -> None:
         """Replace the file. After an OSError the old file is unchanged."""
         # `respkv ready` only reads, and has to start quickly.
-        from respkv.storage.files import replace_file  # noqa: PLC0415
+        from respkv.storage.disk.files import replace_file  # noqa: PLC0415
 
         # It may hold a password now, so its group may still read it, but not everybody.
         mode = 0o600 if self._is_private else self.path.stat().st_mode & 0o770

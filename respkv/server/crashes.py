@@ -10,7 +10,7 @@ import msgspec
 
 from respkv.errors import StorageError
 from respkv.metrics import InternalErrors, kind_of
-from respkv.storage.directory import DataDirectory
+from respkv.storage.disk.directory import DataDirectory
 
 CRASHES_FILE = "crashes"
 """A small file with the unix milliseconds and the kind of the last internal errors that ended a process."""

@@ -45,12 +45,12 @@ from respkv.node.turns import (
     Arrival,
     Departures,
 )
-from respkv.storage.directory import pack_watermark, state_path
-from respkv.storage.files import free_disk_bytes, write_atomic
+from respkv.storage.disk.directory import pack_watermark, state_path
+from respkv.storage.disk.files import free_disk_bytes, write_atomic
+from respkv.storage.disk.log import CommitLog
+from respkv.storage.disk.tables import Tables
 from respkv.storage.freeze import BATCH_BYTES, BATCH_ROWS, Freeze, Row
-from respkv.storage.log import CommitLog
 from respkv.storage.small_files import TABLES_DAMAGED_NAME
-from respkv.storage.tables import Tables
 
 T = TypeVar("T")
 Load = tuple[int, list[tuple[int, bytes]]]

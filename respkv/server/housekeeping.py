@@ -14,7 +14,7 @@ import trio
 from respkv.config.memory import resident_bytes_max_of
 from respkv.node.upkeep.persistence import FULL
 from respkv.server.reactor import Reactor
-from respkv.storage.directory import set_aside_bytes
+from respkv.storage.disk.directory import set_aside_bytes
 
 INTERVAL_S = 0.5
 SET_ASIDE_INTERVAL_S = 2.0

@@ -28,7 +28,6 @@ from respkv.config.link_policy import policy_of
 from respkv.config.quoting import printable_lines
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError, DamageError, StorageError
-from respkv.migration.steps import migrate
 from respkv.node import turns
 from respkv.server.archiving import ArchiveProcess, check_libraries
 from respkv.server.clients import Clients
@@ -40,6 +39,7 @@ from respkv.server.housekeeping import keep_house, measure_set_aside, process_fa
 from respkv.server.link_guard import LinkGuard
 from respkv.server.links import Origin, keep_links
 from respkv.server.logfile import LogFile
+from respkv.server.migration.steps import migrate
 from respkv.server.open_files import clients_allowed, raise_limit
 from respkv.server.peers import Peers
 from respkv.server.reactor import Reactor
@@ -49,9 +49,9 @@ from respkv.server.supervision import Supervision, daemonize, find_supervisor, p
 from respkv.server.tls import Certificates, reload_certificates
 from respkv.server.tls_port import TlsPort
 from respkv.server.unix_socket import unix_listeners
-from respkv.storage.directory import DataDirectory
-from respkv.storage.files import make_directory
-from respkv.storage.tables import Tables
+from respkv.storage.disk.directory import DataDirectory
+from respkv.storage.disk.files import make_directory
+from respkv.storage.disk.tables import Tables
 
 EXIT_STOPPED = 0
 EXIT_REFUSED = turns.REFUSED

@@ -7,7 +7,7 @@ import resource
 
 from respkv.config.settings import Settings
 from respkv.server.tls_port import CLIENTS_PER_HANDSHAKE
-from respkv.storage.tables import OPEN_FILES_MIN, open_files_allowed
+from respkv.storage.disk.tables import OPEN_FILES_MIN, open_files_allowed
 
 RESERVED_FILES = 512
 """Open files for peers and the log. With those of the tables, at most half of the limit is reserved."""

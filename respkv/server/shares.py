@@ -19,7 +19,7 @@ from respkv.moments.taking import Build, Drop, MakeBase, OnResult, Order, Range,
 from respkv.node.turns import THREAD_ENDED, Arrival
 from respkv.server.children.launch import run_child
 from respkv.server.crashes import first_of
-from respkv.storage.holds import HOLDS_NAME, hold_path, link_log, make_base
+from respkv.storage.disk.holds import HOLDS_NAME, hold_path, link_log, make_base
 
 _PREFIX: Final = "backup-"
 _SHARE_NAME: Final = "share"

@@ -18,8 +18,8 @@ from respkv.errors import StorageError
 from respkv.node import turns
 from respkv.server.children.launch import run_child
 from respkv.server.clients import Clients
-from respkv.storage.directory import state_path
-from respkv.storage.files import temporary_path, write_atomic
+from respkv.storage.disk.directory import state_path
+from respkv.storage.disk.files import temporary_path, write_atomic
 
 SNAPSHOT_FILE: Final = "snapshot"
 """A small file with the fingerprint of the last snapshot."""

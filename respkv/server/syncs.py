@@ -21,7 +21,7 @@ from respkv.node.turns import THREAD_ENDED
 from respkv.server.clients import ClientChannel, Clients
 from respkv.server.crashes import first_of
 from respkv.server.snapshots import write_snapshot
-from respkv.storage.holds import HOLDS_NAME, hold_path
+from respkv.storage.disk.holds import HOLDS_NAME, hold_path
 
 KEEP_ALIVE_S: Final = 1.0
 """As in Redis, the client gets newlines until the file is complete. They also show whether it is still there."""

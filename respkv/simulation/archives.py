@@ -11,8 +11,9 @@ from __future__ import annotations
 import random
 from functools import partial
 
+from respkv.backup import replay
 from respkv.ids import NodeId
-from respkv.moments import notes, replay
+from respkv.moments import notes
 from respkv.node import turns
 from respkv.simulation.cuts import Snapshot, cut_of
 from respkv.simulation.disk import Hold

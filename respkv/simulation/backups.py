@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from respkv.moments.coverage import Coverage
+from respkv.backup.coverage import Coverage
 from respkv.moments.recorder import REGULAR_S
 from respkv.moments.taking import BASE_S, READ_BYTES_MAX, Moment
 from respkv.simulation import cut_promises

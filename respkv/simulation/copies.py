@@ -15,7 +15,7 @@ from respkv.datatypes.elements.cells import entries_of, take_body
 from respkv.datatypes.types.deadlines import DEADLINES, TIME_AT
 from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.node.node import Node
-from respkv.repair.tombstones import KEEP, SETTLE, plan
+from respkv.repair.reaping.tombstones import KEEP, SETTLE, plan
 from respkv.simulation.clients import Reader
 from respkv.simulation.process import Process
 from respkv.simulation.stored_units import record_of

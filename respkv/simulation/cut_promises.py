@@ -4,7 +4,7 @@ A cut counts as a read of every key, through all regions at once. So the checks 
 `field_deadlines` apply: a cut has what was acknowledged before it, nothing that was deleted, flushed or expired by
 then, and nothing that was refused or sent later.
 
-Rule 1: these promises hold with any R and W, as long as `moments.coverage` says that enough nodes have a share.
+Rule 1: these promises hold with any R and W, as long as `backup.coverage` says that enough nodes have a share.
 Rule 2: scripts and transactions are whole if no node is missing. A repair can bring half of one to another node.
 """
 
@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from respkv.backup.coverage import Coverage
 from respkv.databases import database_of
-from respkv.moments.coverage import Coverage
 from respkv.simulation.cuts import Snapshot
 from respkv.simulation.history import Request
 from respkv.simulation.promises import amount_of, is_done_before, is_excused, transfers

@@ -7,14 +7,14 @@ from typing import Any, NamedTuple
 
 import hiredis
 
+from respkv.backup.cut import ConsistentCut, ShareRange, summary_of
+from respkv.backup.export import entries_of
 from respkv.datatypes.dumps import restored
 from respkv.datatypes.rdb import files
 from respkv.datatypes.rdb.values import ExpiringFields
 from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID, format_id
 from respkv.datatypes.types.sorted_sets import unpack_score
 from respkv.ids import NodeId
-from respkv.moments.cut import ConsistentCut, ShareRange, summary_of
-from respkv.moments.export import entries_of
 from respkv.resp.replies import blobs_in
 from respkv.simulation.history import NEVER, Request
 

@@ -57,7 +57,7 @@ class DirectoryCopy:
 
 @dataclass(slots=True, eq=False)
 class Hold:
-    """A base, and the log that it may lack (see `storage.holds`)."""
+    """A base, and the log that it may lack (see `storage.disk.holds`)."""
 
     tables: dict[RowKey, bytes]
     log_start: int

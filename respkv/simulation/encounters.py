@@ -16,9 +16,9 @@ import msgspec
 
 from respkv.node.node import Node
 from respkv.node.turns import Departures
-from respkv.repair.cleanup import LACKING
-from respkv.repair.differences import MEET, ROOTS
-from respkv.repair.partition_transfer import ROWS
+from respkv.repair.anti_entropy.differences import MEET, ROOTS
+from respkv.repair.rebalancing.cleanup import LACKING
+from respkv.repair.rebalancing.partition_transfer import ROWS
 from respkv.simulation.features import Encounter
 from respkv.simulation.history import Request
 from respkv.simulation.process import Process

@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Final
 
+from respkv.backup import replay
+from respkv.backup.shares import write_share_at
 from respkv.errors import ClientError, DamageError
-from respkv.moments import replay
-from respkv.moments.shares import write_share_at
 from respkv.moments.taking import Build, Drop, MakeBase, OnResult, Order, Read
 from respkv.node import turns
 from respkv.simulation.disk import Disk, Hold, RowKey
@@ -23,7 +23,7 @@ WORK_S: Final = (0.001, 0.01, 0.01, 0.1, 0.3)
 
 
 class Base:
-    """The tables of a hold, as `moments.replay` reads them."""
+    """The tables of a hold, as `backup.replay` reads them."""
 
     def __init__(self, tables: Mapping[RowKey, bytes]) -> None:
         self._rows = {row_key(*place): row for place, row in tables.items()}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from respkv.node.membership.positions import POSITIONS_FILE, has_reached, read_positions
-from respkv.repair.reaper import REST_S
+from respkv.repair.reaping.reaper import REST_S
 from respkv.simulation.disk import DirectoryCopy
 from respkv.simulation.features import Feature
 from respkv.simulation.process import Process

@@ -24,8 +24,8 @@ from respkv.node.node import Node
 from respkv.node.restore import Restoration
 from respkv.node.startup import Startup
 from respkv.node.upkeep.table_survey import ROWS_PER_STEP, SPARING_ROWS_PER_STEP
-from respkv.repair.moving import MOVED_FILE
-from respkv.repair.rebuild import REBUILT_FILE
+from respkv.repair.rebalancing.moving import MOVED_FILE
+from respkv.repair.rebuilding.rebuild import REBUILT_FILE
 from respkv.simulation.config_files import ConfigFiles
 from respkv.simulation.disk import Disk, ProcessDied
 from respkv.simulation.features import Feature

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from respkv.config.quorums import resolve_quorum
-from respkv.repair.collection_sync import DIVIDE
+from respkv.repair.anti_entropy.collection_sync import DIVIDE
 from respkv.simulation.features import Feature
 from respkv.simulation.history import EXPIRING, NEVER, Request
 from respkv.simulation.network import Link

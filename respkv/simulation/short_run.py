@@ -10,7 +10,7 @@ import random
 from collections.abc import Iterator
 
 from respkv.engine.plans.script import RESERVED_S
-from respkv.repair.tombstones import REAP, SETTLE, plan
+from respkv.repair.reaping.tombstones import REAP, SETTLE, plan
 from respkv.simulation import copies
 from respkv.simulation.absences import Absence
 from respkv.simulation.backups import Backups

@@ -8,12 +8,13 @@ from contextlib import contextmanager
 from typing import Final
 
 from respkv.background import pace
+from respkv.backup import large_rows, range_merge
 from respkv.datatypes import comparison
 from respkv.datatypes.elements import directory, sections
-from respkv.indexing import building, local_index, queries, slices
-from respkv.moments import large_rows, range_merge
-from respkv.repair import collection_sync, partition_transfer, spilled_runs
+from respkv.repair.anti_entropy import collection_sync, spilled_runs
+from respkv.repair.rebalancing import partition_transfer
 from respkv.search import effort, index, segments
+from respkv.search.cluster import building, local_index, queries, slices
 from respkv.simulation.features import Feature
 from respkv.simulation.scenario import Scenario
 from respkv.storage import open_collections, section_cache

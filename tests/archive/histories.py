@@ -11,10 +11,10 @@ from functools import cache
 from typing import NamedTuple
 
 from respkv import formats
-from respkv.archive.chains import Chain, add_pieces
-from respkv.archive.layout import Base, ChainIndex, Flush, PieceName, Standing
-from respkv.archive.runs import row_of, sort_into_runs
-from respkv.archive.times import Notes
+from respkv.backup.archive.chains import Chain, add_pieces
+from respkv.backup.archive.layout import Base, ChainIndex, Flush, PieceName, Standing
+from respkv.backup.archive.runs import row_of, sort_into_runs
+from respkv.backup.archive.times import Notes
 from respkv.config import shared_config
 from respkv.config.settings import Settings
 from respkv.moments.notes import Clocks, NodeState

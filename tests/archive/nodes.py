@@ -7,23 +7,23 @@ import time
 
 import msgspec
 
-from respkv.archive.bases import add_base
-from respkv.archive.choice import Request
-from respkv.archive.retention import NodeClocks, Retention
-from respkv.archive.shipping import Place, Shipper
-from respkv.archive.storage import Folder
+from respkv.backup.archive.bases import add_base
+from respkv.backup.archive.choice import Request
+from respkv.backup.archive.retention import NodeClocks, Retention
+from respkv.backup.archive.shipping import Place, Shipper
+from respkv.backup.archive.storage import Folder
+from respkv.backup.archived import Archived
 from respkv.cli.copy_commands import TERMINAL
 from respkv.config import shared_config
 from respkv.config.settings import Settings
-from respkv.copying.archived import Archived
 from respkv.errors import RefusedError
 from respkv.moments.notes import NodeState, clock_note, state_note
 from respkv.placement.ring import Member, first_ring
-from respkv.storage.log import CommitLog
+from respkv.storage.disk.log import CommitLog
+from respkv.storage.disk.log_recovery import LogRecovery
+from respkv.storage.disk.tables import Tables
 from respkv.storage.log_format import LOG_WRITES
-from respkv.storage.log_recovery import LogRecovery
 from respkv.storage.row_keys import KEY_AT
-from respkv.storage.tables import Tables
 from respkv.versions import records
 from respkv.versions.clock import LOGIC_BITS
 

@@ -9,14 +9,14 @@ from contextlib import suppress
 
 import pytest
 
-from respkv.archive import bucket
-from respkv.archive.choice import Request
-from respkv.archive.ownership import Ownership
-from respkv.archive.retention import NodeClocks
-from respkv.archive.shipping import give_up_chain
-from respkv.archive.storage import MissingError, StorageAwayError, StorageFullError
+from respkv.backup.archive import bucket
+from respkv.backup.archive.choice import Request
+from respkv.backup.archive.ownership import Ownership
+from respkv.backup.archive.retention import NodeClocks
+from respkv.backup.archive.shipping import give_up_chain
+from respkv.backup.archive.storage import MissingError, StorageAwayError, StorageFullError
+from respkv.backup.archived import Archived
 from respkv.cli.copy_commands import TERMINAL
-from respkv.copying.archived import Archived
 from respkv.engine.archiving import Role
 from respkv.errors import DamageError
 from tests.archive.fake_s3 import LIES, REPLACEMENTS, URL, running_fake_s3

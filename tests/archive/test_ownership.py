@@ -8,13 +8,13 @@ import shutil
 import msgspec
 import pytest
 
-from respkv.archive.claims import Claims
-from respkv.archive.ownership import SILENCE_S, Ownership
-from respkv.archive.shipping import SecondWriterError, give_up_chain
-from respkv.archive.storage import Folder, StorageAwayError
+from respkv.backup.archive.claims import Claims
+from respkv.backup.archive.ownership import SILENCE_S, Ownership
+from respkv.backup.archive.shipping import SecondWriterError, give_up_chain
+from respkv.backup.archive.storage import Folder, StorageAwayError
 from respkv.engine.archiving import Role
-from respkv.storage.files import write_atomic
-from respkv.storage.holds import ARCHIVE_CLAIMS
+from respkv.storage.disk.files import write_atomic
+from respkv.storage.disk.holds import ARCHIVE_CLAIMS
 from tests.archive.nodes import keys_at
 
 

@@ -12,17 +12,17 @@ import tracemalloc
 import pytest
 from msgspec.structs import replace
 
-from respkv.archive import layout
-from respkv.archive.chains import list_cluster
-from respkv.archive.layout import PieceName
-from respkv.archive.shipping import give_up_chain
-from respkv.archive.storage import Folder, Listed
-from respkv.archive.times import stretches_of
+from respkv.backup.archive import layout
+from respkv.backup.archive.chains import list_cluster
+from respkv.backup.archive.layout import PieceName
+from respkv.backup.archive.shipping import give_up_chain
+from respkv.backup.archive.storage import Folder, Listed
+from respkv.backup.archive.times import stretches_of
+from respkv.backup.archive_words import show_time
+from respkv.backup.archived import RAGGED
 from respkv.cli.archive_options import parse_time
 from respkv.config import shared_config
 from respkv.config.settings import Settings
-from respkv.copying.archive_words import show_time
-from respkv.copying.archived import RAGGED
 from respkv.errors import RefusedError
 from respkv.moments.notes import Clocks, state_note
 from tests.archive.nodes import CLUSTER, Disk, keys_at, keys_in, moment_of

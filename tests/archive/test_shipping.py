@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from respkv.archive import layout, local_log
-from respkv.archive.bases import is_base_due
-from respkv.archive.layout import Base, ChainIndex
-from respkv.archive.shipping import give_up_chain
-from respkv.archive.storage import Folder, StorageAwayError
-from respkv.archive.urls import open_storage
+from respkv.backup.archive import layout, local_log
+from respkv.backup.archive.bases import is_base_due
+from respkv.backup.archive.layout import Base, ChainIndex
+from respkv.backup.archive.shipping import give_up_chain
+from respkv.backup.archive.storage import Folder, StorageAwayError
+from respkv.backup.archive.urls import open_storage
 from respkv.errors import DamageError
 from respkv.moments.notes import Clocks
-from respkv.storage.holds import held_bytes
+from respkv.storage.disk.holds import held_bytes
 from respkv.storage.log_format import LOG_CHECKPOINT
 from tests.archive.nodes import RETENTION_S, keys_at
 from tests.storage.logs import flip, last_segment

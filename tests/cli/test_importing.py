@@ -306,7 +306,7 @@ def press_ctrl_c(*_: object, **__: object) -> None:
 @pytest.mark.parametrize(
     ("step", "said", "start"),
     [
-        ("respkv.copying.backups._packed", "was not changed", b"older"),
+        ("respkv.backup.backups._packed", "was not changed", b"older"),
         ("respkv.cli.backup.report", "has the new backup, but its warnings were not shown", b"REDIS"),
     ],
 )

@@ -16,7 +16,7 @@ from respkv.config.conf_file import configure
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError, RefusedError
 from respkv.placement.ring import Member, first_ring, unfounded_ring
-from respkv.storage.files import DirectoryLock, write_atomic
+from respkv.storage.disk.files import DirectoryLock, write_atomic
 from tests.upgrades import stored
 from tests.upgrades.releases import FORMAT_1, FORMAT_2
 

@@ -12,7 +12,7 @@ from respkv.coordinator.batches import ReplyQueue
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.routes import View
 from respkv.errors import ClientError
-from respkv.repair.handoff import Handoff
+from respkv.repair.hints.handoff import Handoff
 from respkv.transport import frames
 from tests.coordinator.lab import PARTITIONS, Bench, walked_ring
 from tests.support.addresses import node_id_at

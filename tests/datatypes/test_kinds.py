@@ -15,8 +15,9 @@ import msgspec
 import pytest
 
 from respkv import formats
+from respkv.backup import backups
 from respkv.cli import restoring
-from respkv.copying import backups, large_keys, redis_source
+from respkv.copying import large_keys, redis_source
 from respkv.copying.redis_source import KeyReader, Large
 from respkv.copying.tally import Tally
 from respkv.datatypes.collection import Collection, merge, open_record

@@ -7,8 +7,8 @@ import pytest
 
 from respkv.datatypes.json.regex_automaton import Automaton
 from respkv.datatypes.json.selectors import STEPS_MAX
-from respkv.indexing import indexes
-from respkv.indexing.building import Build
+from respkv.search.cluster import indexes
+from respkv.search.cluster.building import Build
 from respkv.search.index import Index
 from tests.support.harness import World
 from tests.support.script import ask, play

@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 from respkv.client.replies import pairs_of, why_not_ready
-from respkv.indexing import documents, queries
+from respkv.search.cluster import documents, queries
 from tests.support.harness import World
 from tests.support.script import ask, play
 

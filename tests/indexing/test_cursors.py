@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from respkv.indexing import walks
 from respkv.search import aggregation, requests, results, sinks
+from respkv.search.cluster import walks
 from respkv.simulation.clients import Reader
 from tests.simulation.scene import Scene, both_ways
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from respkv.indexing import coverage
+from respkv.search.cluster import coverage
 from tests.support.harness import World
 from tests.support.script import play
 

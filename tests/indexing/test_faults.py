@@ -8,9 +8,9 @@ from respkv.commands.cluster.reports import Status
 from respkv.datatypes.json.texts import TEXT_BYTES_MAX
 from respkv.datatypes.kinds.documents import dump_text
 from respkv.datatypes.rdb.encoding import sealed
-from respkv.indexing import indexes
-from respkv.indexing.building import Build
 from respkv.node.upkeep.unloading import Unloading
+from respkv.search.cluster import indexes
+from respkv.search.cluster.building import Build
 from respkv.simulation.clients import Reader
 from respkv.storage.residency import Residency
 from respkv.transport.steps import Pause

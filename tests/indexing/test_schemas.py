@@ -3,8 +3,8 @@
 import pytest
 
 from respkv import formats
-from respkv.indexing import catalog, indexes
-from respkv.indexing.building import Build
+from respkv.search.cluster import catalog, indexes
+from respkv.search.cluster.building import Build
 from respkv.transport.steps import Until
 from tests.simulation.scene import Scene, both_ways
 from tests.support.harness import World

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.datatypes.elements import sections
-from respkv.repair import collection_sync
+from respkv.repair.anti_entropy import collection_sync
 from respkv.simulation.clients import Reader
 from tests.simulation.ballot_scene import PREFIX, BallotScene, Message
 

@@ -9,7 +9,7 @@ import pytest
 
 from respkv.consensus.ballots import Kind
 from respkv.placement.ring import BOTH
-from respkv.repair.reaper import PASS_PAUSE_S, REST_S
+from respkv.repair.reaping.reaper import PASS_PAUSE_S, REST_S
 from respkv.transport import frames
 from respkv.versions.records import INTERVALS_KEPT, holds_value
 from tests.simulation.ballot_scene import BallotScene, Trap

@@ -15,13 +15,13 @@ import pytest
 from respkv.config import shared_config
 from respkv.config.conf_file import configure
 from respkv.errors import StorageError
-from respkv.migration import format_1
-from respkv.migration.format_1 import DOUBTFUL_EPOCH, PREPARING, SWITCHED, OldConfig, OldRing, Resize
-from respkv.migration.steps import migrate
 from respkv.node.membership.addresses import decode_addresses
 from respkv.placement.decoding import decode_ring
-from respkv.storage.directory import DataDirectory, state_path
-from respkv.storage.files import read_checked, write_atomic
+from respkv.server.migration import format_1
+from respkv.server.migration.format_1 import DOUBTFUL_EPOCH, PREPARING, SWITCHED, OldConfig, OldRing, Resize
+from respkv.server.migration.steps import migrate
+from respkv.storage.disk.directory import DataDirectory, state_path
+from respkv.storage.disk.files import read_checked, write_atomic
 from tests.upgrades import stored
 from tests.upgrades.releases import FORMAT_1
 

@@ -7,7 +7,7 @@ from functools import cache
 import pytest
 from msgspec.structs import replace
 
-from respkv.moments.coverage import Coverage, coverage_of
+from respkv.backup.coverage import Coverage, coverage_of
 from tests.simulation.scene import Scene
 
 SCENES = {

@@ -8,6 +8,9 @@ from functools import reduce
 
 import pytest
 
+from respkv.backup import large_rows, range_merge
+from respkv.backup.large_rows import LargeRows, is_large
+from respkv.backup.rows import merge_records
 from respkv.datatypes.collection import merge, open_record, without_flushed
 from respkv.datatypes.dumps import restored
 from respkv.datatypes.elements import sections
@@ -15,9 +18,6 @@ from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.rdb import streams
 from respkv.datatypes.rdb.encoding import sealed
 from respkv.errors import DamageError
-from respkv.moments import large_rows, range_merge
-from respkv.moments.large_rows import LargeRows, is_large
-from respkv.moments.rows import merge_records
 from respkv.versions.records import STAMP_BYTES, is_collection
 from tests.support.keyspace_alone import contents
 from tests.support.leaders import Peer

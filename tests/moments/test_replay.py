@@ -9,11 +9,11 @@ import pytest
 from msgspec.structs import replace
 
 from respkv import formats
+from respkv.backup import large_rows, range_merge, replay, rows
+from respkv.backup.export import entries_of
 from respkv.datatypes.elements import sections
 from respkv.datatypes.rdb import files
 from respkv.errors import DamageError
-from respkv.moments import large_rows, range_merge, replay, rows
-from respkv.moments.export import entries_of
 from respkv.moments.notes import clock_note, state_in, state_note
 from respkv.simulation.archives import Archive
 from respkv.simulation.copies import all_keys, comparable, held_record

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from respkv.moments.rows import merge_records, merge_runs, pack_block, unpack_block
+from respkv.backup.rows import merge_records, merge_runs, pack_block, unpack_block
 from respkv.versions import records
 
 DROPPED = 0

@@ -9,14 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from respkv.backup import shares
+from respkv.backup.cut import summary_of
+from respkv.backup.large_rows import LargeRows
+from respkv.backup.replay import Place
+from respkv.backup.rows import unpack_block
 from respkv.config import shared_config
 from respkv.errors import DamageError
-from respkv.moments import shares
-from respkv.moments.cut import summary_of
-from respkv.moments.large_rows import LargeRows
 from respkv.moments.notes import NodeState
-from respkv.moments.replay import Place
-from respkv.moments.rows import unpack_block
 from respkv.storage.row_keys import row_key
 from tests.simulation.scene import Scene
 

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from respkv.node import turns
-from respkv.repair.handoff import REST_BEFORE_UNSENDABLE_S
+from respkv.repair.hints.handoff import REST_BEFORE_UNSENDABLE_S
 from respkv.transport import frames
 from respkv.transport.bounds import MESSAGE_BYTES_MAX
 from respkv.versions.records import pack_stamp, string

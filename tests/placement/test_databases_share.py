@@ -10,7 +10,7 @@ from respkv import formats
 from respkv.placement.claim import Candidate, find_shares
 from respkv.placement.planning import wanted_counts
 from respkv.placement.ring import BOTH, Member, first_ring
-from respkv.repair.ring_changes import next_sets
+from respkv.repair.rebalancing.ring_changes import next_sets
 
 
 def planned(ring):

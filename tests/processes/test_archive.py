@@ -13,9 +13,9 @@ from threading import Event
 
 import pytest
 
-from respkv.copying.archive_words import show_time
+from respkv.backup.archive_words import show_time
 from respkv.copying.redis_target import Writer
-from respkv.storage.files import free_disk_bytes
+from respkv.storage.disk.files import free_disk_bytes
 from tests.support.archives import now_ms, shipper_of, wait_archived
 from tests.support.command_line import respkv
 from tools.cluster.harness import NodeProcess, running_cluster, wait_until

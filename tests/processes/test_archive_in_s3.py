@@ -15,7 +15,7 @@ from threading import Event
 import pytest
 import redis
 
-from respkv.copying.archive_words import show_time
+from respkv.backup.archive_words import show_time
 from tests.support.archives import now_ms, shipper_of, wait_archived
 from tests.support.command_line import respkv
 from tools.cluster.harness import running_cluster, wait_until

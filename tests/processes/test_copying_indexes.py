@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 import redis
 
+from respkv.backup.archive_words import show_time
 from respkv.cli.copy_commands import TERMINAL
 from respkv.client.connection import Address
 from respkv.client.redis_node import RedisNode
 from respkv.copying import redis_indexes
-from respkv.copying.archive_words import show_time
 from respkv.copying.redis_indexes import Indexes
 from respkv.copying.tally import Tally
 from respkv.datatypes.rdb import files

@@ -7,11 +7,11 @@ from random import Random
 import pytest
 
 from respkv.server.main import EXIT_DAMAGE
+from respkv.storage.disk.tables import Tables
+from respkv.storage.disk.tables_salvage import salvage
 from respkv.storage.dropped_rows import COUNTER_KEY
 from respkv.storage.freeze import DROPPED_PARTITION, UNITS_PARTITION
 from respkv.storage.row_keys import number_key
-from respkv.storage.tables import Tables
-from respkv.storage.tables_salvage import salvage
 from tests.support.large_collections import StoredRows, freeze, run
 from tools.cluster.harness import running_cluster, wait_until
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from respkv.storage.disk.mark import read_marks
 from respkv.storage.log_format import SEGMENT_HEADER_BYTES, SegmentHeader
-from respkv.storage.mark import read_marks
 from tests.processes.load import Load
 from tools.cluster.harness import Cluster, NodeProcess, running_cluster, wait_until
 from tools.cluster.wire import is_error

@@ -9,8 +9,8 @@ import pytest
 from respkv.client.replies import pairs_of, why_not_ready
 from respkv.node.restore import ROWS_BEFORE_SERVING
 from respkv.placement.layout import Layout
+from respkv.storage.disk.tables import Tables
 from respkv.storage.freeze import BATCH_ROWS
-from respkv.storage.tables import Tables
 from respkv.versions.records import string
 from tools.cluster.harness import running_cluster, wait_until
 from tools.cluster.wire import is_error

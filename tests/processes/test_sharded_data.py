@@ -2,8 +2,8 @@
 
 import pytest
 
+from respkv.backup.archive_words import show_time
 from respkv.cli import following
-from respkv.copying.archive_words import show_time
 from respkv.copying.follow.cluster_source import LiveCluster
 from tests.support.archives import now_ms, wait_archived
 from tests.support.client_programs import PATIENT

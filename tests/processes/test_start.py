@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from respkv.server.main import EXIT_DAMAGE, EXIT_DISK, EXIT_REFUSED, EXIT_STOPPED
-from respkv.storage.files import write_atomic
+from respkv.storage.disk.files import write_atomic
 from tools.cluster.harness import HOST, NodeProcess, running_cluster, wait_until
 from tools.cluster.wire import packed
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.repair.reaper import Reaper
+from respkv.repair.reaping.reaper import Reaper
 from respkv.simulation.copies import held_record
 from respkv.transport import frames
 from respkv.versions.records import INTERVALS_KEPT

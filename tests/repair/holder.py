@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from respkv.repair.handoff import Handoff
+from respkv.repair.hints.handoff import Handoff
 from respkv.storage import store_unloading
 from respkv.storage.hints import HintBook
 from respkv.storage.load_queue import LoadQueue

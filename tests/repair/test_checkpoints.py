@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.repair.checkpoints import Checkpoints
+from respkv.repair.hints.checkpoints import Checkpoints
 from respkv.storage.log_format import LOG_CHECKPOINT, LOG_CONFIRMED
 from tests.support.harness import World
 

@@ -8,7 +8,7 @@ import pytest
 from respkv.background.pace import SLOWEST_STEP_RATE
 from respkv.cluster.published import CLEANUP, PACE
 from respkv.node import turns
-from respkv.repair.cleanup import DROP_COST_BYTES
+from respkv.repair.rebalancing.cleanup import DROP_COST_BYTES
 from respkv.transport.steps import Pause, Rpc
 from tests.support.harness import World
 

@@ -23,8 +23,8 @@ from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.types.lists import List
 from respkv.errors import PeerProtocolError, RpcFailedError
-from respkv.repair import collection_sync, spilled_runs
-from respkv.repair.collection_sync import BEGIN, KEPT_S, TAKE, CollectionSyncServer, sync_collection
+from respkv.repair.anti_entropy import collection_sync, spilled_runs
+from respkv.repair.anti_entropy.collection_sync import BEGIN, KEPT_S, TAKE, CollectionSyncServer, sync_collection
 from respkv.resp.writer import OK
 from respkv.storage.freeze import UNITS_PARTITION
 from respkv.storage.load_queue import LoadQueue

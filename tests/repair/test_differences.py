@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from respkv.background.tree_hashes import pack_hashes, unpack_hashes
 from respkv.errors import PeerProtocolError
-from respkv.repair.differences import (
+from respkv.repair.anti_entropy.differences import (
     YOUNG_MS,
     Listing,
     differences,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from respkv.repair.differences import RootsRequest
-from respkv.repair.exchange import SILENCE_S
+from respkv.repair.anti_entropy.differences import RootsRequest
+from respkv.repair.anti_entropy.exchange import SILENCE_S
 from respkv.transport.steps import RpcRequest
 from tests.support.harness import World
 

@@ -7,7 +7,7 @@ import math
 import pytest
 
 from respkv.config.settings import Settings
-from respkv.repair.handoff import (
+from respkv.repair.hints.handoff import (
     ANSWER_S,
     BATCH_BYTES_MAX,
     BATCH_KEYS_MAX,

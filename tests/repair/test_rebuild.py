@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.node.node import Node
-from respkv.repair.downtime import LOST_S
+from respkv.repair.rebuilding.downtime import LOST_S
 from tests.support.harness import World
 
 

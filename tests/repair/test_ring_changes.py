@@ -11,7 +11,7 @@ from respkv.cluster.ring_paxos import Votes
 from respkv.node.membership import newcomers
 from respkv.node.node import Node
 from respkv.placement.ring import COPY
-from respkv.repair.downtime import LOST_S
+from respkv.repair.rebuilding.downtime import LOST_S
 from respkv.versions.records import ABSENT, string
 from tests.support.harness import World
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.repair.tombstones import KEEP, REAP, SETTLE, is_ripe, plan, stamp_above
+from respkv.repair.reaping.tombstones import KEEP, REAP, SETTLE, is_ripe, plan, stamp_above
 from respkv.versions import records, vectors
 from respkv.versions.records import ABSENT
 

@@ -18,7 +18,7 @@ import trio
 
 from respkv.node.turns import WRITTEN_OUT, Arrival, Departures
 from respkv.server.disk import Disk
-from respkv.storage.directory import DataDirectory
+from respkv.storage.disk.directory import DataDirectory
 from respkv.storage.log_format import LOG_WRITES
 
 OWNER = b"o" * 20

@@ -9,7 +9,7 @@ import pytest
 from respkv.errors import StorageError
 from respkv.metrics import InternalErrors
 from respkv.server.crashes import remembering_crashes
-from respkv.storage.directory import DataDirectory
+from respkv.storage.disk.directory import DataDirectory
 
 
 def test_a_bug_that_has_stopped_the_node_twice_repeats(tmp_path: Path) -> None:

@@ -18,11 +18,11 @@ from xxhash import xxh64_intdigest
 from respkv.errors import DamageError, StorageError
 from respkv.node.turns import LOADED, LOG_DURABLE, PRESSURE, SAVED, SCANNED, WRITTEN_OUT, Arrival, Departures
 from respkv.server.disk import KEYS_PER_LOAD, STALL_PAUSE_S, Disk
-from respkv.storage.directory import DataDirectory, state_path
-from respkv.storage.files import read_checked
-from respkv.storage.log import CommitLog
+from respkv.storage.disk.directory import DataDirectory, state_path
+from respkv.storage.disk.files import read_checked
+from respkv.storage.disk.log import CommitLog
+from respkv.storage.disk.tables import Tables, TablesOptions
 from respkv.storage.small_files import TABLES_DAMAGED_NAME
-from respkv.storage.tables import Tables, TablesOptions
 
 Row = tuple[int, bytes, bytes | None]
 PATIENCE_S = 20

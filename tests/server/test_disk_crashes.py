@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from respkv.storage.directory import DataDirectory
+from respkv.storage.disk.directory import DataDirectory
 from tests.server.disk_child import EXIT_AT_POINT, read_back
 
 ROOT = Path(__file__).parents[2]

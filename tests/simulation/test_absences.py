@@ -8,7 +8,7 @@ from respkv.cluster.published import MOVES
 from respkv.config.shared_config import marked_nodes
 from respkv.ids import NodeId
 from respkv.placement.ring import BOTH, COPY
-from respkv.repair.moving import is_done
+from respkv.repair.rebalancing.moving import is_done
 from respkv.simulation.copies import held_record
 from respkv.versions import records
 from tests.simulation.scene import Scene, both_ways

@@ -12,7 +12,8 @@ import pytest
 from respkv.background import local_node
 from respkv.background.pace import Background
 from respkv.node.node import Node
-from respkv.repair import anti_entropy, exchange
+from respkv.repair.anti_entropy import exchange
+from respkv.repair.anti_entropy import schedule as anti_entropy
 from respkv.simulation.copies import check_trees, held_record
 from respkv.transport.steps import Rest
 from respkv.versions import records
@@ -131,7 +132,7 @@ def test_only_keys_that_hints_did_not_repair_are_exchanged() -> None:
 def make_exchanges_last(monkeypatch: pytest.MonkeyPatch, *, seconds: int) -> None:
     """Let an exchange wait for so long before it compares new keys again."""
     monkeypatch.setattr(exchange, "YOUNG_MS", 1000 * seconds)
-    monkeypatch.setattr("respkv.repair.differences.YOUNG_MS", 1000 * seconds)
+    monkeypatch.setattr("respkv.repair.anti_entropy.differences.YOUNG_MS", 1000 * seconds)
 
 
 def test_a_process_that_was_stopped_waits_for_its_links_before_it_compares() -> None:

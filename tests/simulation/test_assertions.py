@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.keyspace.keyspace import Keyspace
-from respkv.repair.downtime import Downtime
+from respkv.repair.rebuilding.downtime import Downtime
 from respkv.simulation.linearizable_scenario import draw_linearizable
 from respkv.simulation.verdict import play
 

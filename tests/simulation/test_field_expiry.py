@@ -9,7 +9,7 @@ import pytest
 from respkv import formats
 from respkv.datatypes.elements import sections
 from respkv.datatypes.types import fields
-from respkv.repair.ring_changes import RingChanges
+from respkv.repair.rebalancing.ring_changes import RingChanges
 from respkv.simulation.copies import held_record
 from respkv.versions.records import has_timer, holds_value
 from tests.simulation.listener import Listener

@@ -109,8 +109,8 @@ def far_behind(monkeypatch: pytest.MonkeyPatch, *, away: int, nodes: int = 3, **
     """Return a cluster in which a node that is just back needs seconds to get a list, and its key, led by node 0."""
     monkeypatch.setattr(sections, "CELLS_MAX", 4)
     monkeypatch.setattr("respkv.datatypes.comparison.ENTRIES_PER_DELTA", 4)
-    monkeypatch.setattr("respkv.repair.collection_sync.RANGES_PER_RPC", 1)
-    monkeypatch.setattr("respkv.repair.collection_sync.CELLS_LISTED_TO_EMPTY", 4)
+    monkeypatch.setattr("respkv.repair.anti_entropy.collection_sync.RANGES_PER_RPC", 1)
+    monkeypatch.setattr("respkv.repair.anti_entropy.collection_sync.CELLS_LISTED_TO_EMPTY", 4)
     scene = Scene(nodes=nodes, directives=QUIET | directives, delay_s=(0.01, 0.01))
     key = scene.key_of(primary=0)
     scene.process(away).kill()

@@ -10,11 +10,11 @@ import pytest
 
 from respkv.cluster.published import PACE
 from respkv.placement.ring import COPY
-from respkv.repair import partition_transfer
-from respkv.repair.copy_progress import CLEANUP_FILE
-from respkv.repair.moving import MOVED_FILE
-from respkv.repair.partition_transfer import ROWS, RowsAnswer, Wanted
-from respkv.repair.rebuild import REBUILT_FILE
+from respkv.repair.rebalancing import partition_transfer
+from respkv.repair.rebalancing.copy_progress import CLEANUP_FILE
+from respkv.repair.rebalancing.moving import MOVED_FILE
+from respkv.repair.rebalancing.partition_transfer import ROWS, RowsAnswer, Wanted
+from respkv.repair.rebuilding.rebuild import REBUILT_FILE
 from tests.simulation.scene import Scene
 
 pytestmark = pytest.mark.slow

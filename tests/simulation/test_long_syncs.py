@@ -7,8 +7,9 @@ import pytest
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.comparison import Comparison
 from respkv.datatypes.elements import sections
-from respkv.repair import collection_sync, handoff
-from respkv.repair.spilled_runs import SpilledRuns
+from respkv.repair.anti_entropy import collection_sync
+from respkv.repair.anti_entropy.spilled_runs import SpilledRuns
+from respkv.repair.hints import handoff
 from respkv.simulation.copies import held_record
 from respkv.storage import open_collections
 from respkv.transport.steps import Steps

@@ -4,7 +4,7 @@ import gc
 
 import pytest
 
-from respkv.repair.collection_sync import BEGIN
+from respkv.repair.anti_entropy.collection_sync import BEGIN
 from respkv.transport.steps import RpcRequest
 from tests.simulation.scene import Scene
 

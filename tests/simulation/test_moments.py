@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from respkv.moments.coverage import Coverage
+from respkv.backup.coverage import Coverage
 from respkv.simulation.archives import Archive
 from respkv.simulation.backups import Backups
 from respkv.simulation.copies import held_record

@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.placement.ring import Ring
-from respkv.repair.downtime import LOST_S
+from respkv.repair.rebuilding.downtime import LOST_S
 from respkv.simulation.copies import held_record
 from respkv.versions.records import siblings_count
 from tests.simulation.scene import Scene, both_ways

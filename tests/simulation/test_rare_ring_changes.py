@@ -9,7 +9,7 @@ import pytest
 
 from respkv.cluster.state import VOTES_FILE
 from respkv.placement.ring import BOTH
-from respkv.repair.ring_changes import ABSENCE_MAX_S
+from respkv.repair.rebalancing.ring_changes import ABSENCE_MAX_S
 from respkv.simulation.copies import held_record
 from tests.simulation.scene import Scene, both_ways
 

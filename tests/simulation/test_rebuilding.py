@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.background import pace
-from respkv.repair import partition_transfer
+from respkv.repair.rebalancing import partition_transfer
 from respkv.simulation.process import Process
 from respkv.storage import store_unloading
 from respkv.storage.small_files import COMPLETE_NAME

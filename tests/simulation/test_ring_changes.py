@@ -10,7 +10,7 @@ from typing import cast
 import pytest
 
 from respkv.placement.ring import BOTH, COPY
-from respkv.repair.downtime import LOST_S
+from respkv.repair.rebuilding.downtime import LOST_S
 from respkv.simulation.copies import held_record
 from tests.simulation.scene import Scene, both_ways
 

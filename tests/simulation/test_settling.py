@@ -7,9 +7,9 @@ import pytest
 from respkv import formats
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.folding import TOTALS_MAX
-from respkv.repair import reaper
-from respkv.repair.reaper import Reaper
-from respkv.repair.tombstones import SETTLE
+from respkv.repair.reaping import reaper
+from respkv.repair.reaping.reaper import Reaper
+from respkv.repair.reaping.tombstones import SETTLE
 from respkv.simulation.copies import held_record
 from respkv.versions.records import INTERVALS_KEPT
 from tests.simulation.restarts import RESTARTS, count_in_lives, formats_in_use, totals_held

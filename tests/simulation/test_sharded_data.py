@@ -7,8 +7,8 @@ import re
 
 import pytest
 
+from respkv.backup.coverage import Coverage, coverage_of, why_uncovered
 from respkv.databases import DATABASES, SHARDED
-from respkv.moments.coverage import Coverage, coverage_of, why_uncovered
 from respkv.simulation.archives import Archive
 from respkv.simulation.backups import Backups
 from respkv.simulation.copies import held_record

@@ -5,9 +5,9 @@ from __future__ import annotations
 import random
 from pathlib import Path
 
-from respkv.storage.log import CommitLog
+from respkv.storage.disk.log import CommitLog
+from respkv.storage.disk.log_recovery import LogRecovery
 from respkv.storage.log_format import RECORD_OVERHEAD_BYTES
-from respkv.storage.log_recovery import LogRecovery
 
 OWNER = bytes(range(20))
 Records = list[tuple[int, bytes]]

@@ -11,8 +11,8 @@ import pytest
 from msgspec.structs import replace
 
 from respkv.storage.copies import DirectoryIdentity, is_copy
-from respkv.storage.directory import DataDirectory, state_path
-from respkv.storage.files import LOCK_NAME, read_checked, write_atomic
+from respkv.storage.disk.directory import DataDirectory, state_path
+from respkv.storage.disk.files import LOCK_NAME, read_checked, write_atomic
 from respkv.storage.small_files import IDENTITY_NAME, INODE_NAME
 
 EXT4 = DirectoryIdentity(lock_inode=1, lock_mtime_ns=2, lock_ctime_ns=3, inode=4, birth_ns=5, generation=6)

@@ -11,12 +11,12 @@ import pytest
 
 from respkv import formats
 from respkv.errors import ConfigurationError, DamageError
-from respkv.storage.directory import DataDirectory, pack_watermark, state_path
-from respkv.storage.files import write_atomic
-from respkv.storage.format_file import write_format
-from respkv.storage.log import CommitLog
+from respkv.storage.disk.directory import DataDirectory, pack_watermark, state_path
+from respkv.storage.disk.files import write_atomic
+from respkv.storage.disk.format_file import write_format
+from respkv.storage.disk.log import CommitLog
+from respkv.storage.disk.tables import Tables
 from respkv.storage.small_files import COMPLETE_NAME, TABLES_DAMAGED_NAME
-from respkv.storage.tables import Tables
 
 OWNER = b"o" * 20
 

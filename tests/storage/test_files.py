@@ -14,7 +14,7 @@ import pytest
 from respkv.errors import ConfigurationError, DamageError, StorageError
 from respkv.server.config_file import ConfigFile
 from respkv.server.main import _usable
-from respkv.storage.files import (
+from respkv.storage.disk.files import (
     DirectoryLock,
     free_disk_bytes,
     make_directory,
@@ -100,7 +100,7 @@ def test_errors_name_the_file(tmp_path: Path) -> None:
 def test_one_process_at_a_time_has_a_directory_and_a_kill_frees_it(tmp_path: Path) -> None:
     program = """
 import sys, pathlib
-from respkv.storage.files import DirectoryLock
+from respkv.storage.disk.files import DirectoryLock
 lock = DirectoryLock(pathlib.Path(sys.argv[1]))
 print(1, flush=True)
 input()

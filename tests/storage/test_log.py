@@ -15,8 +15,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from respkv.errors import StorageError
+from respkv.storage.disk.log_recovery import LogRecovery
 from respkv.storage.log_format import RECORD_OVERHEAD_BYTES, segment_path
-from respkv.storage.log_recovery import LogRecovery
 from tests.storage.logs import OWNER, Records, appended_bytes, fill, last_segment, open_log, recover, some_records
 
 

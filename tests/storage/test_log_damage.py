@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from respkv.errors import ConfigurationError
+from respkv.storage.disk.log_recovery import LogRecovery
+from respkv.storage.disk.mark import MarkFile, read_marks
 from respkv.storage.log_format import RECORD_MAGIC_BYTES, RECORD_OVERHEAD_BYTES, SEGMENT_HEADER_BYTES
-from respkv.storage.log_recovery import LogRecovery
-from respkv.storage.mark import MarkFile, read_marks
 from tests.storage.logs import (
     Records,
     appended_bytes,

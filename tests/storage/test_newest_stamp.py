@@ -2,9 +2,9 @@
 
 from contextlib import closing
 
+from respkv.storage.disk.tables import Tables
+from respkv.storage.disk.tables_salvage import salvage
 from respkv.storage.freeze import HINTS_PARTITION, SECTIONS_PARTITION
-from respkv.storage.tables import Tables
-from respkv.storage.tables_salvage import salvage
 from respkv.versions.records import string
 
 

@@ -18,9 +18,9 @@ from hypothesis import strategies as st
 from xxhash import xxh64_intdigest
 
 from respkv.errors import DamageError, StorageError
+from respkv.storage.disk.tables import Tables, TablesOptions
+from respkv.storage.disk.tables_salvage import salvage
 from respkv.storage.freeze import BATCH_BYTES, BATCH_ROWS, HINTS_PARTITION, Row
-from respkv.storage.tables import Tables, TablesOptions
-from respkv.storage.tables_salvage import salvage
 
 Rows = list[tuple[bytes, bytes]]
 
@@ -246,7 +246,7 @@ def test_statistics(tables: Tables) -> None:
 
 WRITER = """
 import os, sys, pathlib
-from respkv.storage.tables import Tables
+from respkv.storage.disk.tables import Tables
 tables = Tables(pathlib.Path(sys.argv[1]))
 assert tables.write([(1, b"%d" % number, b"flushed") for number in range(400)])
 assert tables.write_watermark(b"mark")

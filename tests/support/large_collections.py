@@ -6,6 +6,7 @@ from random import Random
 
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.elements.units import rows_in_page
+from respkv.storage.disk.tables import Tables
 from respkv.storage.freeze import (
     DROPPED_PARTITION,
     SECTIONS_PARTITION,
@@ -13,7 +14,6 @@ from respkv.storage.freeze import (
     has_records,
 )
 from respkv.storage.paged_rows import is_root, page_rows, whole_record
-from respkv.storage.tables import Tables
 from tools.cluster.harness import wait_until
 from tools.cluster.wire import errors_in
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from respkv.archive.layout import FORMAT
+from respkv.backup.archive.layout import FORMAT
 from tests.support.archives import wait_archived
 from tests.support.command_line import respkv
 from tests.upgrades import contents

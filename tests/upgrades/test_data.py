@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from respkv import formats
-from respkv.storage.directory import state_path
-from respkv.storage.files import write_atomic
-from respkv.storage.format_file import read_format
+from respkv.storage.disk.directory import state_path
+from respkv.storage.disk.files import write_atomic
+from respkv.storage.disk.format_file import read_format
 from tests.support.supervisor import free_run, supervised
 from tests.upgrades import contents, stored
 from tests.upgrades.contents import run

@@ -10,9 +10,9 @@ import pytest
 
 from respkv import __version__, formats
 from respkv.cluster.state import RING_FILE
-from respkv.storage.directory import state_path
-from respkv.storage.files import write_atomic
-from respkv.storage.format_file import read_format, write_format
+from respkv.storage.disk.directory import state_path
+from respkv.storage.disk.files import write_atomic
+from respkv.storage.disk.format_file import read_format, write_format
 from respkv.storage.small_files import FORMAT_NAME
 from tests.support.command_line import respkv
 from tests.upgrades.releases import FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6, FORMAT_7

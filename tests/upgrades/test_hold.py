@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from respkv.storage.format_file import read_format
+from respkv.storage.disk.format_file import read_format
 from tests.support.command_line import respkv
 from tests.upgrades.releases import FORMAT_7, FORMAT_8
 from tools.cluster.harness import running_cluster, wait_until

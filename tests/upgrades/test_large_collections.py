@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from respkv.storage.format_file import read_format
+from respkv.storage.disk.format_file import read_format
 from tests.support import large_collections
 from tests.support.large_collections import StoredRows, change, fill, freeze, read, run
 from tests.upgrades.releases import FORMAT_7

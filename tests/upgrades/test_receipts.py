@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from respkv import formats
-from respkv.storage.format_file import read_format
+from respkv.storage.disk.format_file import read_format
 from tests.upgrades.releases import FORMAT_4
 from tools.cluster.harness import running_cluster, wait_until
 

@@ -34,8 +34,8 @@ from respkv.ids import NodeId
 from respkv.placement.decoding import decode_ring
 from respkv.placement.ring import Ring
 from respkv.placement.slots import key_slot
-from respkv.storage.directory import state_path
-from respkv.storage.files import read_checked
+from respkv.storage.disk.directory import state_path
+from respkv.storage.disk.files import read_checked
 from tools.cluster.forks import Fork
 from tools.cluster.wire import Wire, Word, wire_to
 

@@ -19,8 +19,8 @@ import msgspec
 from respkv.errors import PeerProtocolError
 from respkv.ids import NO_CLUSTER
 from respkv.node import turns
-from respkv.repair.differences import record_hash
-from respkv.repair.tombstones import SETTLE
+from respkv.repair.anti_entropy.differences import record_hash
+from respkv.repair.reaping.tombstones import SETTLE
 from respkv.simulation.backups import Backups
 from respkv.simulation.clients import Reader
 from respkv.simulation.disk import Disk

@@ -7,9 +7,10 @@ from functools import cache
 
 from xxhash import xxh3_64_intdigest
 
-from respkv.moments import notes, replay
-from respkv.moments.export import entries_of
-from respkv.moments.shares import TRAILER_BYTES
+from respkv.backup import replay
+from respkv.backup.export import entries_of
+from respkv.backup.shares import TRAILER_BYTES
+from respkv.moments import notes
 from respkv.simulation.archives import Archive
 from respkv.simulation.cuts import cut_of
 from respkv.simulation.disk import Hold

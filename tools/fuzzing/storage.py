@@ -15,7 +15,9 @@ from respkv.simulation.clients import Reader
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.world import World
 from respkv.storage import log_format
-from respkv.storage.log import CommitLog
+from respkv.storage.disk.log import CommitLog
+from respkv.storage.disk.log_recovery import LogRecovery
+from respkv.storage.disk.mark import MARK_NAME, SLOT_BYTES
 from respkv.storage.log_format import (
     LOG_WRITES,
     MARK_BYTES,
@@ -24,8 +26,6 @@ from respkv.storage.log_format import (
     Mark,
     SegmentHeader,
 )
-from respkv.storage.log_recovery import LogRecovery
-from respkv.storage.mark import MARK_NAME, SLOT_BYTES
 from tools.fuzzing.checks import check_node, no_refusal
 from tools.fuzzing.cluster import DIRECTIVES, WRITES, ask, run
 from tools.fuzzing.mutations import damaged_message

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from respkv.archive.storage import MissingError, StorageAwayError
+from respkv.backup.archive.storage import MissingError, StorageAwayError
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
 from respkv.server.tls import Certificates, TlsSocket
@@ -96,7 +96,7 @@ def _only_variables(variables: dict[str, str]) -> Iterator[None]:
 
 
 def obstore_paths(folder: Path) -> Iterator[CallPath]:
-    from respkv.archive.bucket import Bucket  # noqa: PLC0415 - obstore is an extra
+    from respkv.backup.archive.bucket import Bucket  # noqa: PLC0415 - obstore is an extra
 
     with running_s3(folder) as s3, _only_variables(s3.environment):
         url = f"s3://{BUCKET}/leaks"

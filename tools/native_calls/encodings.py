@@ -17,11 +17,11 @@ import msgspec
 import xxhash
 from librt import strings
 
-from respkv.archive import layout
+from respkv.backup.archive import layout
+from respkv.backup.rows import pack_block, unpack_block
 from respkv.datatypes.json import texts
 from respkv.datatypes.rdb.encoding import checksum
 from respkv.errors import ClientError, DamageError, PeerProtocolError
-from respkv.moments.rows import pack_block, unpack_block
 from respkv.resp.reply_stream import ReplyStream
 from respkv.transport.codec import decoder
 from respkv.transport.frames import pack_header, pack_message

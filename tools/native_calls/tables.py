@@ -9,8 +9,8 @@ from functools import partial
 from pathlib import Path
 
 from respkv.errors import DamageError, StorageError
+from respkv.storage.disk.tables import Tables, TablesOptions
 from respkv.storage.row_keys import row_key
-from respkv.storage.tables import Tables, TablesOptions
 from respkv.versions.records import ABSENT, STAMP_BYTES
 from tools.native_calls.paths import CallPath, calling, in_turn, raising, returning
 

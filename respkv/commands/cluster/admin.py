@@ -35,7 +35,7 @@ from respkv.keyspace import strings
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT
 from respkv.placement.slots import key_slot
-from respkv.repair.anti_entropy import REPAIR, REPAIR_PROGRESS, Progress, RepairRequest
+from respkv.repair.anti_entropy.schedule import REPAIR, REPAIR_PROGRESS, Progress, RepairRequest
 from respkv.resp.numbers import parse_integer
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import OK, bulk, encode

@@ -11,7 +11,7 @@ from respkv.engine.context import Context
 from respkv.ids import NodeId
 from respkv.placement.planning import wanted_counts
 from respkv.placement.ring import BOTH
-from respkv.repair.moving import progress_of
+from respkv.repair.rebalancing.moving import progress_of
 from respkv.versions.records import newest_stamp_of
 
 

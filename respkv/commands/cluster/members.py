@@ -17,8 +17,8 @@ from respkv.errors import ClientError
 from respkv.ids import NodeId
 from respkv.placement.moves import regional_moves
 from respkv.placement.ring import BOTH, COPY
-from respkv.repair.moving import progress_of
-from respkv.repair.partition_transfer import sources_needed
+from respkv.repair.rebalancing.moving import progress_of
+from respkv.repair.rebalancing.partition_transfer import sources_needed
 
 
 def members_by_id(context: Context) -> dict[NodeId, MemberView]:

@@ -1,6 +1,6 @@
 """Commands that change the ring: members leave, come back or are forgotten.
 
-Data moves afterwards, as `repair.ring_changes` decides. Each command can show its PLAN first. With EPOCH it is refused
+Data moves afterwards, as `repair.rebalancing.ring_changes` decides. Each command can show its PLAN first. With EPOCH it is refused
 if the ring has changed since the plan was made, and without EPOCH if it changes at the same moment.
 """
 
@@ -26,7 +26,7 @@ from respkv.ids import NodeId
 from respkv.placement.machines import can_be_mended
 from respkv.placement.planning import copies_problem, next_counts, wanted_counts
 from respkv.placement.ring import ReplicaSet, Ring
-from respkv.repair.ring_changes import next_sets, unready
+from respkv.repair.rebalancing.ring_changes import next_sets, unready
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, bulk, encode
 from respkv.transport.steps import Steps

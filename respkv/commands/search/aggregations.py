@@ -20,15 +20,15 @@ from respkv.engine.declare import command
 from respkv.engine.spec import READ
 from respkv.errors import ClientError, RefusalError, SyntaxProblemError
 from respkv.ids import NodeId
-from respkv.indexing.cursor_store import ClientConnection, Cursor, Rows
-from respkv.indexing.questions import Target, digest_of
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, integer
+from respkv.search.cluster.cursor_store import ClientConnection, Cursor, Rows
+from respkv.search.cluster.questions import Target, digest_of
 from respkv.search.results import Progress
 from respkv.transport.steps import Step, Steps
 
 if TYPE_CHECKING:
-    from respkv.indexing.queries import Queries
+    from respkv.search.cluster.queries import Queries
 
 _TAG_BITS: Final = 20
 _NUMBER_BITS: Final = 33

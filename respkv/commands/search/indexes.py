@@ -14,9 +14,9 @@ from respkv.engine.declare import command
 from respkv.engine.plans.cross_partition import lead_or_raise
 from respkv.engine.spec import BOTH, READ
 from respkv.errors import ClientError, SyntaxProblemError
-from respkv.indexing.catalog import NoIndexError
 from respkv.resp.writer import bulk, set_of
 from respkv.search.approximation import without_exact, words_to_store
+from respkv.search.cluster.catalog import NoIndexError
 from respkv.search.definitions import Definition, parse_definition
 from respkv.transport.steps import Step, Steps
 

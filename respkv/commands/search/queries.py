@@ -14,12 +14,12 @@ from respkv.engine.declare import command
 from respkv.engine.spec import READ
 from respkv.engine.table import COMMANDS
 from respkv.errors import ClientError
-from respkv.indexing.questions import Target, digest_of
+from respkv.search.cluster.questions import Target, digest_of
 from respkv.search.definitions import Definition
 from respkv.transport.steps import Step, Steps
 
 if TYPE_CHECKING:
-    from respkv.indexing.queries import Queries
+    from respkv.search.cluster.queries import Queries
 
 DEFINITIONS_MAX: Final = 8
 """How many successive definitions of its index one query tries."""

@@ -13,9 +13,9 @@ from respkv.engine.context import Request
 from respkv.engine.declare import command
 from respkv.engine.spec import READ
 from respkv.errors import ClientError
-from respkv.indexing.catalog import Place
 from respkv.resp.writer import bulk, set_of
 from respkv.search.alterations import parse_alteration
+from respkv.search.cluster.catalog import Place
 from respkv.search.definitions import NAME_BYTES_MAX, parse_definition
 from respkv.transport.steps import Step, Steps
 

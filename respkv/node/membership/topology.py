@@ -29,8 +29,8 @@ from respkv.coordinator.routes import View
 from respkv.ids import NodeId
 from respkv.leader.executor import Executor
 from respkv.leader.takeovers import Takeovers
-from respkv.repair.handoff import Handoff
-from respkv.repair.hint_survey import HintSurvey
+from respkv.repair.hints.handoff import Handoff
+from respkv.repair.hints.hint_survey import HintSurvey
 from respkv.storage.hints import HintBook
 from respkv.transport import frames
 

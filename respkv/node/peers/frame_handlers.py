@@ -25,7 +25,7 @@ from respkv.node.peers.late_calls import LateCalls
 from respkv.pubsub.messages import Messages
 from respkv.pubsub.tracking import Tracking
 from respkv.regions.entrance import Entrance
-from respkv.repair.handoff import Handoff
+from respkv.repair.hints.handoff import Handoff
 from respkv.transport import codec, frames
 from respkv.transport.bounds import MESSAGE_BYTES_MAX, bytes_in
 from respkv.transport.turn import Turn

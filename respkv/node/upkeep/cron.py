@@ -19,10 +19,10 @@ from respkv.config.memory import resident_bytes_max_of
 from respkv.config.settings import Settings
 from respkv.engine.latencies import estimate_untimed
 from respkv.engine.table import all_entries
-from respkv.indexing.indexing import Indexing
 from respkv.leader.waking import Waking
 from respkv.metrics import NodeStatistics, SlowEvents
 from respkv.node.upkeep.table_survey import TableSurvey
+from respkv.search.cluster.indexing import Indexing
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
 from respkv.storage.store import Store
 from respkv.versions.records import HEADER_BYTES

@@ -5,7 +5,7 @@ Dead keys are tombstones, and collections that have expired and cannot be delete
 Rule 1: they leave memory only if they take more than `max-dead-keys-size`, and will not be reaped soon. Unloading has a
 price: each write of a new key must look into the tables, until `reloading` has brought all records back.
 Rule 2: so they stay in memory during the first `min-downtime` of an absence. They stay twice as long if the absent
-nodes are about to be marked for a rebuild, after which reaping goes on (see `repair.early_marks`).
+nodes are about to be marked for a rebuild, after which reaping goes on (see `repair.rebuilding.early_marks`).
 Rule 3: a small file tells the node to leave them in the tables after a restart, too.
 """
 
@@ -21,7 +21,7 @@ from respkv.cluster import published
 from respkv.metrics import NodeStatistics
 from respkv.node.upkeep.dead_hints import DeadHints
 from respkv.node.upkeep.reloading import reload
-from respkv.repair.early_marks import EarlyMarks
+from respkv.repair.rebuilding.early_marks import EarlyMarks
 from respkv.resp.writer import OK
 from respkv.storage import store_unloading
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES

@@ -17,7 +17,7 @@ from respkv.metrics import NodeStatistics
 from respkv.moments.recorder import Recorder
 from respkv.node.turns import Departures
 from respkv.node.upkeep.unloading import RecordsLimit, Unloading
-from respkv.repair.checkpoints import Checkpoints
+from respkv.repair.hints.checkpoints import Checkpoints
 from respkv.storage import collection_freeze, store_unloading
 from respkv.storage.hints import HintBook
 

@@ -12,13 +12,13 @@ from pathlib import Path
 
 import msgspec
 
+from respkv.backup.replay import Place, find_place
+from respkv.backup.share_file import build_share
 from respkv.config import shared_config
-from respkv.copying.share_file import build_share
 from respkv.errors import DamageError, RespkvError
-from respkv.moments.replay import Place, find_place
 from respkv.server.children.child import begin_child
-from respkv.storage.log_recovery import LogRecovery
-from respkv.storage.mark import read_marks
+from respkv.storage.disk.log_recovery import LogRecovery
+from respkv.storage.disk.mark import read_marks
 
 
 def main() -> None:

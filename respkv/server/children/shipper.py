@@ -24,17 +24,17 @@ import msgspec
 from setproctitle import setproctitle
 from xxhash import xxh3_64_hexdigest
 
-from respkv.archive.bases import add_base, is_base_due
-from respkv.archive.ownership import Ownership
-from respkv.archive.retention import NodeClocks, Retention
-from respkv.archive.shipping import Place, SecondWriterError, Shipper, StateNoted, give_up_chain, saved_progress
-from respkv.archive.storage import Storage, StorageAwayError, StorageFullError
-from respkv.archive.urls import open_storage
+from respkv.backup.archive.bases import add_base, is_base_due
+from respkv.backup.archive.ownership import Ownership
+from respkv.backup.archive.retention import NodeClocks, Retention
+from respkv.backup.archive.shipping import Place, SecondWriterError, Shipper, StateNoted, give_up_chain, saved_progress
+from respkv.backup.archive.storage import Storage, StorageAwayError, StorageFullError
+from respkv.backup.archive.urls import open_storage
 from respkv.engine.archiving import Report, Role
 from respkv.errors import DamageError, StorageError
 from respkv.server.children.child import NICENESS
-from respkv.storage.files import make_directory
-from respkv.storage.holds import ARCHIVE_MOUNT, HOLDS_NAME, hold_path
+from respkv.storage.disk.files import make_directory
+from respkv.storage.disk.holds import ARCHIVE_MOUNT, HOLDS_NAME, hold_path
 
 INTERVAL_S: Final = 3.0
 """The time between two pieces of the log. Syncing takes another second, so the archive is about five seconds behind."""

@@ -14,10 +14,10 @@ from typing import Final
 
 import redis
 
+from respkv.backup.backups import write_backup
 from respkv.client.connection import Address
 from respkv.client.redis_node import RedisNode
 from respkv.config.quoting import printable_lines
-from respkv.copying.backups import write_backup
 from respkv.copying.reporter import Reporter, no_progress_bar
 from respkv.copying.tally import Tally
 from respkv.datatypes.rdb import files

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 from respkv.node.upkeep import sweep_pace
 from respkv.node.upkeep.sweep_pace import SweepPace
-from respkv.repair.reaper import Reaper
+from respkv.repair.reaping.reaper import Reaper
 from respkv.storage import cold_reapable
 from respkv.storage.cold_reapable import ColdReapable
 from respkv.storage.key_counts import KeyCounts

@@ -10,7 +10,7 @@ from respkv.cluster.state import ClusterState
 from respkv.coordinator.replica import Replica
 from respkv.node.membership import addresses, positions
 from respkv.node.membership.topology import Topology
-from respkv.repair.handoff import Handoff
+from respkv.repair.hints.handoff import Handoff
 from respkv.storage.hints import HintBook
 from respkv.storage.store import Store
 from respkv.versions import records

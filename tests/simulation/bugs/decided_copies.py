@@ -11,11 +11,11 @@ from respkv.coordinator import routes
 from respkv.datatypes.collection import Collection
 from respkv.keyspace.resets import Resets
 from respkv.keyspace.rules import Decided
-from respkv.repair import reaper
-from respkv.repair.differences import record_hash
-from respkv.repair.partition_transfer import sources_needed
-from respkv.repair.reaper import Reaper
-from respkv.repair.rebuild import Rebuild
+from respkv.repair.anti_entropy.differences import record_hash
+from respkv.repair.reaping import reaper
+from respkv.repair.reaping.reaper import Reaper
+from respkv.repair.rebalancing.partition_transfer import sources_needed
+from respkv.repair.rebuilding.rebuild import Rebuild
 from respkv.storage import key_counts
 from respkv.storage.store import Store
 from tests.simulation.bug import Patch, bug

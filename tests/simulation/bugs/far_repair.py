@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from respkv.regions.comparisons import FarComparisons
-from respkv.repair import reaper
-from respkv.repair.reaper import Reaper
-from respkv.repair.tombstones import SETTLE
+from respkv.repair.reaping import reaper
+from respkv.repair.reaping.reaper import Reaper
+from respkv.repair.reaping.tombstones import SETTLE
 from tests.simulation.bug import Patch, bug
 
 

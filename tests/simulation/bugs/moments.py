@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from respkv.moments import replay, taking
-from respkv.moments.cut import ConsistentCut, ShareRange
+from respkv.backup import replay
+from respkv.backup.cut import ConsistentCut, ShareRange
+from respkv.moments import taking
 from respkv.moments.notes import Clocks, moment_of, state_in
 from respkv.node import restore
 from respkv.simulation.holds import ShareFiles

@@ -14,7 +14,7 @@ from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.writes import Writes
 from respkv.leader.waking import Waking
 from respkv.placement.ring import Ring
-from respkv.repair.handoff import Handoff
+from respkv.repair.hints.handoff import Handoff
 from respkv.versions import records
 from tests.simulation.bug import Patch, bug
 

@@ -6,11 +6,11 @@ from typing import Any
 
 import msgspec
 
-from respkv.repair import exchange
-from respkv.repair.differences import differing
-from respkv.repair.exchange import Exchange
-from respkv.repair.reaper import Reaper
-from respkv.repair.rebuild import Rebuild
+from respkv.repair.anti_entropy import exchange
+from respkv.repair.anti_entropy.differences import differing
+from respkv.repair.anti_entropy.exchange import Exchange
+from respkv.repair.reaping.reaper import Reaper
+from respkv.repair.rebuilding.rebuild import Rebuild
 from respkv.simulation.disk import Disk
 from respkv.storage.hash_trees import HashTrees
 from respkv.storage.log_format import LOG_KEYS_DROPPED

@@ -1,6 +1,6 @@
 """Planted bugs in changes of the ring.
 
-Each one leaves out a rule of `placement.ring`, `cluster.ring_paxos` or `repair.moving`.
+Each one leaves out a rule of `placement.ring`, `cluster.ring_paxos` or `repair.rebalancing.moving`.
 """
 
 from __future__ import annotations
@@ -19,12 +19,13 @@ from respkv.node.membership import founding, topology
 from respkv.node.membership.topology import Topology
 from respkv.node.peers import frame_handlers
 from respkv.placement.ring import Placement, Ring
-from respkv.repair import downtime, partition_transfer
-from respkv.repair.anti_entropy import AntiEntropy
-from respkv.repair.cleanup import Cleanup
-from respkv.repair.moving import Moving
-from respkv.repair.reaper import Reaper
-from respkv.repair.ring_changes import RingChanges
+from respkv.repair.anti_entropy.schedule import AntiEntropy
+from respkv.repair.reaping.reaper import Reaper
+from respkv.repair.rebalancing import partition_transfer
+from respkv.repair.rebalancing.cleanup import Cleanup
+from respkv.repair.rebalancing.moving import Moving
+from respkv.repair.rebalancing.ring_changes import RingChanges
+from respkv.repair.rebuilding import downtime
 from respkv.simulation import process
 from respkv.simulation.process import id_of
 from tests.simulation.bug import SLOPPY, STRICT, Patch, bug

@@ -17,7 +17,7 @@ from respkv.errors import RefusalError
 from respkv.keyspace.rules import rules_for
 from respkv.linearizable.closings import Closings, Holding
 from respkv.node.membership import positions
-from respkv.repair.handoff import Handoff
+from respkv.repair.hints.handoff import Handoff
 from respkv.simulation.features import Feature
 from respkv.storage import copies
 from tests.simulation.bug import Patch, bug

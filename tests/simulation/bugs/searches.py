@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from respkv.commands.search import aggregations
-from respkv.indexing import coverage
-from respkv.indexing.indexes import Indexes
-from respkv.indexing.queries import _Checks
-from respkv.indexing.questions import pack_partitions, unpack_partitions
-from respkv.indexing.server import IndexServer
+from respkv.search.cluster import coverage
+from respkv.search.cluster.indexes import Indexes
+from respkv.search.cluster.queries import _Checks
+from respkv.search.cluster.questions import pack_partitions, unpack_partitions
+from respkv.search.cluster.server import IndexServer
 from respkv.simulation.features import Feature
 from tests.simulation.bug import Patch, bug
 

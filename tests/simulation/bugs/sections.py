@@ -10,7 +10,7 @@ from respkv.datatypes.comparison import Lack
 from respkv.datatypes.elements.directory import Directory
 from respkv.datatypes.elements.units import Page, Unit
 from respkv.node.restore import Restoration
-from respkv.repair import collection_sync
+from respkv.repair.anti_entropy import collection_sync
 from respkv.simulation.features import Feature
 from respkv.storage import collection_freeze, dropped_rows, freeze
 from respkv.storage.dropped_rows import DroppedRows

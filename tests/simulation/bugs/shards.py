@@ -7,6 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from respkv.backup.cut import ConsistentCut
 from respkv.consensus.acceptor import Acceptor
 from respkv.databases import DATABASES, SPREAD, is_hidden, is_linearizable, is_together, shown
 from respkv.engine.context import Request
@@ -15,12 +16,11 @@ from respkv.engine.table import find_with_subcommand
 from respkv.leader import batching, executor
 from respkv.linearizable.closings import Closings, Holding
 from respkv.linearizable.leadership import _Leadership
-from respkv.moments.cut import ConsistentCut
 from respkv.node.clients import dispatch
 from respkv.placement import decoding
 from respkv.placement.layout import Layout
 from respkv.placement.ring import ReplicaSet, Ring
-from respkv.repair.reaper import Reaper
+from respkv.repair.reaping.reaper import Reaper
 from respkv.simulation.features import Feature
 from respkv.storage.residency import Residency
 from respkv.storage.store import Store

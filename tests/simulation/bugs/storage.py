@@ -6,7 +6,7 @@ from typing import Any
 
 from respkv.node import turns
 from respkv.node.restore import Restoration
-from respkv.repair.rebuild import Rebuild
+from respkv.repair.rebuilding.rebuild import Rebuild
 from respkv.simulation.disk import Disk
 from respkv.storage import store_flushing, store_loading
 from respkv.storage.store import Store

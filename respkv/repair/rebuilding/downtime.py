@@ -1,0 +1,214 @@
+"""Mark nodes that were away for longer than `max-downtime`, so that they are rebuilt when they return. Pure.
+
+Such a node may hold values whose tombstones were deleted everywhere else. Merging its data would bring them back.
+
+Rule 1: a node only counts the absence of others while it reaches more than half of those that choose the ring, and
+while no node that it reaches can reach them either. So nobody is marked because the whole cluster slept, because a
+minority was cut off, or because one link is broken.
+Rule 2: only the node with the lowest id of a majority marks, also when an operator asks another one. If two nodes
+decided at the same time, each could mark the other one that has acknowledged the same writes.
+Rule 3: a small file keeps the counts, and when this node was last with the majority. A node that starts after a long
+time first asks whether it was marked (see `rebuild`).
+Rule 4: a region that is cut off goes on taking writes. So a member is not absent while most of its region is, unless it
+was told to leave. For rule 3, a node that is with most of its own region is with the majority.
+Rule 5: after `min-downtime`, a member is marked as soon as `early_marks` finds that worthwhile and safe.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from respkv.background.local_node import LocalNode
+from respkv.cluster.published import AWAY, encode_away, reached_by
+from respkv.config.shared_config import marked_nodes, with_mark
+from respkv.errors import ClientError, PeerProtocolError
+from respkv.ids import NodeId
+from respkv.repair.rebuilding.early_marks import EarlyMarks
+from respkv.repair.rebuilding.rebuild import Rebuild
+from respkv.transport import codec
+from respkv.transport.rpc_methods import RAW, Codec, RpcHandler, RpcMethod
+from respkv.transport.steps import RpcRequest, Steps
+
+SEEN_FILE = "seen"
+LOOK_S = 1.0
+STEP_MAX_S = 5.0
+"""The longest time that one look adds. A process that was stopped has not watched the others meanwhile."""
+SAVE_S = 60.0
+LOST_S = 60.0
+DISPLACED_S = 10.0
+"""How long a member that was told to leave has to be away before it is lost, and how long if another one has its
+address. Until then it may just be restarting, perhaps at another address."""
+
+
+class LastContacts(msgspec.Struct, array_like=True):
+    """The content of the small file."""
+
+    wall_ms: int
+    """When this node was last with the majority."""
+    away_s: dict[str, float]
+    """How long other nodes have been away."""
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode = codec.decoder(LastContacts)
+
+
+def _decode_ok(answer: bytes) -> bytes:
+    if answer != b"+OK\r\n":
+        msg = 'an unknown answer to the call "mark"'
+        raise PeerProtocolError(msg)
+    return answer
+
+
+MARK: Final = RpcMethod("mark", argument=RAW, answer=Codec(encode=bytes, decode=_decode_ok))
+"""The argument is the id of a member."""
+
+
+class Downtime:
+    """Counts how long members are away, and marks them."""
+
+    def __init__(
+        self, local: LocalNode, *, rebuild: Rebuild, early_marks: EarlyMarks, save_file: Callable[[str, bytes], None]
+    ) -> None:
+        self._early_marks = early_marks
+        self._local = local
+        self._rebuild = rebuild
+        self._save_file = save_file
+        self._away_s: dict[NodeId, float] = {}
+        self._looked_at = self._local.turn.now
+        self._save_at = 0.0
+        self._is_marking = False
+
+    def restore(self, content: bytes) -> None:
+        """Load the small file of the last process, which may be empty or damaged."""
+        try:
+            seen = _decode(content)
+        except PeerProtocolError:
+            return
+        self._away_s = dict(seen.away_s)
+        absent_s = (self._local.turn.wall_ms - seen.wall_ms) / 1000
+        limit = self._local.cluster.settings.max_downtime
+        if limit and absent_s > limit and self._local.cluster.members_count > 1 and not self._rebuild.needed:
+            self._rebuild.hold(f"it was last with the majority {int(absent_s)} seconds ago (max-downtime {limit})")
+
+    def next_due(self) -> float:
+        return self._looked_at + LOOK_S
+
+    def tick(self) -> None:
+        now = self._local.turn.now
+        step_s, self._looked_at = min(now - self._looked_at, STEP_MAX_S), now
+        usable = self._local.live.usable()
+        members = self._local.cluster.members
+        away = members - usable
+        self._local.membership.publish(AWAY, encode_away(away))
+        has_majority = self._local.live.has_majority()
+        if self._rebuild.is_held or not (has_majority or self._local.is_with_its_region()):
+            self._save_at = now
+            return
+        if has_majority:
+            away -= reached_by((usable & members) - {self._local.me}, away, membership=self._local.membership)
+            self._count(away, step_s)
+        if now >= self._save_at:
+            self._save_at = now + SAVE_S
+            self._save_file(SEEN_FILE, _encode(LastContacts(self._local.turn.wall_ms, self._away_s)))
+        if has_majority and min(usable) == self._local.me and not self._is_marking:
+            self._mark_next()
+
+    def _count(self, away: set[NodeId], step_s: float) -> None:
+        leaving = {member.node for member in self._local.cluster.ring.members if not member.weight}
+        displaced = self._local.membership.displaced()
+        absent = away - (self._cut_off() - leaving)
+        self._away_s = {member: self._away_s.get(member, 0.0) + step_s for member in absent}
+        self._local.live.lost = frozenset(
+            member
+            for member, seconds in self._away_s.items()
+            if member in leaving and seconds >= (DISPLACED_S if member in displaced else LOST_S)
+        )
+
+    def _cut_off(self) -> set[NodeId]:
+        """Return the members of the regions in which this node reaches fewer than half of the holders of data."""
+        ring, usable = self._local.cluster.ring, self._local.live.usable()
+        regions = [ring.members_in(name) for name in ring.regions if ring.has_regions]
+        return {
+            node
+            for members in regions
+            if 2 * len(members & ring.holders & usable) < len(members & ring.holders)
+            for node in members
+        }
+
+    def _mark_next(self) -> None:
+        assert self._local.live.has_majority()  # Rule 1.
+        assert min(self._local.live.usable()) == self._local.me  # Rule 2.
+        limit, marked = self._local.cluster.settings.max_downtime, marked_nodes(self._local.cluster.config)
+        for member, seconds in sorted(self._away_s.items()):
+            if limit and seconds > limit and member not in marked and not self._rebuild.objection(member):
+                self._is_marking = True
+                text = f"node {member[:8]} has been away for longer than max-downtime"
+                self._local.turn.events.append(("warning", f"{text}, so it will be rebuilt when it returns"))
+                self._local.operations.start(self._local.cluster.mark(member), on_done=self._marked)
+                return
+        # The live replicas are compared in the second half of `min-downtime`.
+        early = self._early_marks
+        if self._have_been_away(share=0.5) and early.is_worthwhile() and not early.obstacle():
+            self._is_marking = True
+            self._local.operations.start(self._mark_early(), on_done=self._marked)
+
+    def _have_been_away(self, *, share: float) -> bool:
+        """Return whether members are awaited, and all of them have been away for some part of `min-downtime`."""
+        seconds = [self._away_s.get(member, 0.0) for member in self._early_marks.awaited()]
+        return bool(seconds) and min(seconds) > share * self._local.cluster.settings.min_downtime
+
+    def _mark_early(self) -> Steps:
+        if not (yield from self._early_marks.prepare()) or not self._have_been_away(share=1.0):
+            return b""
+        member = self._early_marks.awaited()[0]
+        text = f"the dead keys that are kept for node {member[:8]} exceed max-dead-keys-size and the size of its data"
+        self._local.turn.events.append(("warning", f"{text}, so it will be rebuilt when it returns"))
+        cluster = self._local.cluster
+        return (yield from cluster.spread(lambda old: with_mark(old, member, cluster.clock.next(), is_compared=True)))
+
+    def _marked(self, _: bytes) -> None:
+        self._is_marking = False
+
+    def mark(self, member: NodeId) -> Steps:
+        """Ask the node that decides to mark a member, for an operator.
+
+        Raises ClientError if this node does not see a majority.
+        """
+        if not self._local.live.has_majority():
+            msg = "this node cannot reach more than half of the members, and the others may mark another node meanwhile"
+            raise ClientError(f"{msg}; nothing was done")
+        decider = min(self._local.live.usable())
+        timeout_s = 2 * self._local.operations.coordinator.request_timeout_s
+        answers = yield MARK.to([decider], member.encode(), timeout_s=timeout_s)
+        return (
+            answers[decider]
+            or b"-TIMEOUT node %b did not answer in time, and may still mark the node\r\n" % decider[:8].encode()
+        )
+
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [MARK.served_by(self._serve_mark), *self._early_marks.rpc_handlers()]
+
+    def _serve_mark(self, request: RpcRequest, argument: bytes) -> None:
+        """Mark a member. Raises ClientError if acknowledged writes could be lost."""
+        member = argument.decode("ascii", "replace")
+        if member not in self._local.cluster.members:
+            msg = "a mark for a node that is no member"
+            raise PeerProtocolError(msg)
+        if member in marked_nodes(self._local.cluster.config):
+            # A second mark would set aside what was copied because of the first, and delete what was set aside then.
+            reason = "it is marked already"
+        elif min(self._local.live.usable()) != self._local.me or not self._local.live.has_majority():
+            reason = "nodes do not agree on which of them are up"
+        elif member in self._local.live.usable() and (late := self._local.live.hints_outstanding().keys() - {member}):
+            # The node may hold these hints, or the only other copy of what they are about.
+            reason = f"hints for {min(late)[:8]} are not delivered yet"
+        else:
+            reason = self._rebuild.objection(member)
+        if reason:
+            msg = f"{reason}; nothing was done"
+            raise ClientError(msg)
+        self._local.operations.start(self._local.cluster.mark(member), on_done=request.answer)
