@@ -1,29 +1,38 @@
 """A server cluster that speaks the Redis protocol and keeps its data the way Amazon's Dynamo does.
 
-Imports go down only. Packages on one line do not import each other.
+The packages form five storeys. Imports go down only, and packages on one line do not import each other.
 
+Process: sockets, files and clocks
 `building`               the program that `respkv compile` runs: mypyc, a training run, the C compiler
 `cli` | `simulation`     the command line | a whole cluster under virtual time, with faults
-`server`                 the process: sockets, disk, signals
-`copying`                backups, restores and imports, for the command line and for SAVE
+`server`                 the process of a node: sockets, disk, signals
+`backup`                 backups, the archive, and point-in-time restores
+`copying`                imports and exports
 `client`                 connections to a node or to a Redis, with redis-py
-`migration` | `archive`  opening the directories of earlier formats | tables and logs in a folder or in S3
+
+Commands: from the bytes of a client to its reply
 `node`                   the synchronous object: turns, clients, peers, membership, upkeep
 `commands`               the handlers of commands
 `engine`                 what a command is, who may run it, and how it reaches its keys
-`regions` | `linearizable` | `indexing`
-                         what other regions need | databases whose commands have one order | search in a cluster
+
+Replication: several nodes act as one
+`regions` | `linearizable` | `search`
+                         what other regions need | databases whose commands have one order | indexes and queries
 `leader`                 runs the commands of a partition in order
 `repair` | `pubsub` | `moments`
-                         making copies equal again | messages to subscribers | the data of one moment, for backups
+                         hints, anti-entropy, rebalancing | messages to subscribers | a node's part in a backup
 `background`             what all background work shares: the parts of this node, reading rows, the pace
 `consensus`              Paxos for the writes of linearizable databases
 `coordinator`            quorums: reads and writes
 `cluster`                the ring, the shared config, gossip, failure detection
+
+Data: the keys of one node
 `keyspace`               the keys as commands read and change them
-`storage` | `search`     commit log, memory, tables, hints | the search index of one node, and queries on it
+`storage`                records in memory, the commit log, the tables, hints
 `datatypes` | `scripting`
                          hashes, sets, sorted sets, lists, streams and counters in memory | Lua
+
+Foundations
 `versions` | `resp` | `transport` | `placement`
                          clocks and merging | the protocol | frames between nodes | slots and who holds them
 `config`                 directives

@@ -44,10 +44,11 @@ _HOT_BY_PACKAGE: Final = {
     "datatypes.kinds": "base strings hashes sets sorted_sets lists streams filters documents hidden table",
     "datatypes": "collection folding packed packed_hashes packed_totals validity",
     "scripting": "machine",
-    "storage": "log_format log timetables overdue key_counts freeze hash_trees section_rows garbage open_collections "
-    "tree_changes dirty_keys changes cached_rows reference_bits residency store load_queue direct_rows tables "
+    "storage": "log_format timetables overdue key_counts freeze hash_trees section_rows garbage open_collections "
+    "tree_changes dirty_keys changes cached_rows reference_bits residency store load_queue direct_rows "
     "cold_reapable long_rows section_cache paged_rows stored_collections collection_freeze store_loading "
     "store_unloading store_flushing large_keys",
+    "storage.disk": "log tables",
     "search": "arguments effort documents query_reader query_stop_words query_words query_filters "
     "query_groups query_dialect_1 query_parser requests selection ranking replies",
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
@@ -56,12 +57,15 @@ _HOT_BY_PACKAGE: Final = {
     "fallbacks replica reads writes operations read_repairs coordinator relay",
     "consensus": "ballots proposer acceptor rounds leaders",
     "background": "rows",
-    "repair": "checkpoints rebuild handoff calm tombstones reaper",
-    "moments": "recorder rows replay export",
+    "repair.hints": "checkpoints handoff",
+    "repair.rebuilding": "rebuild",
+    "repair.reaping": "calm tombstones reaper",
+    "moments": "recorder",
+    "backup": "rows replay export",
     "pubsub": "subscriptions messages tracking",
     "keyspace": "host strings hashes copying keyspace key_changes undo events limits resets endings room usage sample "
     "rules actor field_values document_texts",
-    "indexing": "documents slices local_index indexes coverage server queries",
+    "search.cluster": "documents slices local_index indexes coverage server queries",
     "linearizable": "leadership majority_read",
     "leader": "host reservations script_cache jobs summaries batching executor notifications takeovers internal_names "
     "wait_list offers blocked waking",

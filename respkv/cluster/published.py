@@ -115,7 +115,8 @@ PROTECTION = "protection"
 `rewrite` if a changed password, secret or TLS directive is not in its file, and `files` if its files differ from those
 of other members. Missing as long as none was true."""
 LOWEST_W = "lowest_w"
-"""NOW,SEEN: the lowest W that is in force on it, and the lowest that it has seen (see `repair.rebuilding.lowest_quorums`)."""
+"""NOW,SEEN: the lowest W that is in force on it, and the lowest that it has seen
+(see `repair.rebuilding.lowest_quorums`)."""
 DEAD_KEYS = "dead_keys"
 """While it cannot reap: the dead keys that it keeps (see `DeadKeys`). Otherwise empty."""
 ARCHIVE = "archive"

@@ -1,12 +1,4 @@
-"""Copies data into and out of a cluster: backups, restores, imports and exports. It is a client of all servers.
-
-Backups and archives:
-`backups`          writes all keys of a running cluster into an RDB file
-`moments`          reads a point-in-time snapshot from a running cluster
-`archived`         reads such a snapshot from an archive
-`archive_words`    formats the times of an archive, and explains why a time cannot be restored
-`share_file`       builds the file with the rows that one node had at the time of a snapshot
-`cut_file`         writes a snapshot into an RDB file
+"""Copies keys into and out of a cluster, as a client of both sides: imports, exports, and the writes of a restore.
 
 Reading from a Redis, a Valkey or a cluster of respkv:
 `redis_masters`    finds the servers that together hold all keys, and follows slots that move

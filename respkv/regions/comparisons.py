@@ -1,7 +1,7 @@
 """Decide when this node compares its partitions with their leaders in other regions (anti-entropy). Pure.
 
-Relayed writes and their hints usually keep the regions equal. A comparison, which `repair.anti_entropy.far_exchange` runs, delivers
-the writes that they have missed. These events start one:
+Relayed writes and their hints usually keep the regions equal. A comparison, which `repair.anti_entropy.far_exchange`
+runs, delivers the writes that they have missed. These events start one:
 
     when                                                     who compares            with
     a node of this region has gone, returned or started      all replicas            all regions

@@ -1,4 +1,6 @@
-"""Search over hashes and JSON documents: the index of one node, and the queries on it. No cluster logic is here.
+"""Search over hashes and JSON documents: the index of one node, and the queries on it.
+
+`cluster/` keeps the indexes current, and runs a query on many nodes. The other files know no store and no cluster.
 
 Importing `definitions` or `results` loads neither numpy nor the stemmer, so a node without an index pays for neither.
 

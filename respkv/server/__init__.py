@@ -1,6 +1,6 @@
 """The process around a node: sockets, files, signals. No other package of a node waits.
 
-`copying`, `client` and the command line also wait, but they run outside the node's process.
+`backup`, `copying` and the command line also wait, but they run outside the node's process.
 
 `main`          runs a node as a process.
 `supervision`   goes into the background, writes the pid file, and reports to systemd.
@@ -26,4 +26,5 @@
 `collector`     runs Python's garbage collector in short steps.
 `logfile`       writes the log file.
 `config_file`   reads and rewrites configuration files.
+`migration/` opens the directories of earlier formats.
 """

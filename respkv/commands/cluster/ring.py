@@ -1,7 +1,7 @@
 """Commands that change the ring: members leave, come back or are forgotten.
 
-Data moves afterwards, as `repair.rebalancing.ring_changes` decides. Each command can show its PLAN first. With EPOCH it is refused
-if the ring has changed since the plan was made, and without EPOCH if it changes at the same moment.
+Data moves afterwards, as `repair.rebalancing.ring_changes` decides. Each command can show its PLAN first. With EPOCH it
+is refused if the ring has changed since the plan was made, and without EPOCH if it changes at the same moment.
 """
 
 from __future__ import annotations
