@@ -79,7 +79,7 @@ def test_package_holds_its_version_and_nothing_else() -> None:
 
 @pytest.mark.parametrize("package", PACKAGES, ids=package_name)
 def test_package_has_tests(package: Path) -> None:
-    assert list((ROOT / "tests" / package.name).glob("test_*.py")), f"tests/{package.name} holds no tests"
+    assert list((ROOT / "tests" / package.name).rglob("test_*.py")), f"tests/{package.name} holds no tests"
 
 
 def test_folders_of_tests_are_named_after_packages() -> None:

@@ -5,7 +5,7 @@ million members. Here it runs by the clock, and what has survived a slow run is 
 than to look at what is new.
 
 Rule: What lasts longer than a turn must not end in a reference cycle. If it was frozen, its memory would never be
-freed. In a compiled file, an inner function that another one uses is such a cycle. `tests/simulation/test_cycles.py`
+freed. In a compiled file, an inner function that another one uses is such a cycle. `tests/node/test_cycles.py`
 looks for both.
 """
 

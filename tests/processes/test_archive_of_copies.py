@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 from respkv.storage.small_files import IDENTITY_NAME, INODE_NAME
-from tests.archive.fake_s3 import URL, running_fake_s3
+from tests.backup.archive.fake_s3 import URL, running_fake_s3
 from tests.support.archives import wait_archived
 from tests.support.command_line import respkv
 from tools.cluster.harness import running_cluster, wait_until

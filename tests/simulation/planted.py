@@ -26,51 +26,39 @@ from respkv.simulation.scenario import Scenario
 from respkv.simulation.seeds import RARE
 from respkv.simulation.sharded_scenario import mixed_with_shards
 from respkv.simulation.verdict import Verdict, play
-from tests.cluster import test_ring_paxos
+from tests.backup import test_backups_with_faults as test_moments
+from tests.cluster import test_forgotten_nodes, test_restores, test_ring_paxos
+from tests.commands import test_listings_of_differing_replicas as test_listings
+from tests.coordinator import test_partial_commands as test_refusals
 from tests.datatypes import test_documents, test_packed_hashes
-from tests.indexing import test_commands as queries
-from tests.indexing import test_faults as query_faults
-from tests.indexing import test_returns as query_returns
+from tests.datatypes import test_field_expiry_in_a_cluster as test_field_expiry
+from tests.datatypes import test_resets_in_a_cluster as test_resets
+from tests.datatypes import test_unions_in_a_cluster as test_unions
+from tests.engine import test_long_scripts_in_a_cluster as test_long_scripts
+from tests.leader import test_handover
 from tests.linearizable import test_linearizable_copies as decided
 from tests.linearizable import test_linearizable_leaders as leaders
-from tests.node import test_joining, test_rings, test_shortcuts, test_unloaded_keys
+from tests.linearizable import test_shard_rules as shard_rules
+from tests.linearizable import test_shard_switches as shard_switches
+from tests.node import test_caches_with_faults as test_caches
+from tests.node import test_joining, test_rings, test_shortcuts, test_sweeps, test_unloaded_keys
+from tests.node import test_table_survey as survey
 from tests.regions import test_far_comparisons, test_far_reaping, test_old_hints, test_regions, test_relay
 from tests.regions import test_regional_expiry as far_expiry
 from tests.regions import test_regional_streams as far_streams
-from tests.repair import test_ring_changes as moves
-from tests.simulation import (
-    test_absences,
-    test_anti_entropy,
-    test_caches,
-    test_cold_reaping,
-    test_copied_directories,
-    test_field_expiry,
-    test_forgotten_nodes,
-    test_handover,
-    test_listings,
-    test_long_scripts,
-    test_lost_disks,
-    test_moments,
-    test_rare_orders,
-    test_reaper,
-    test_refusals,
-    test_resets,
-    test_restores,
-    test_returns,
-    test_ring_changes,
-    test_settling,
-    test_shortening,
-    test_snapshots,
-    test_sweeps,
-    test_unions,
-)
-from tests.simulation import test_direct_rows as direct
+from tests.repair.anti_entropy import test_anti_entropy
+from tests.repair.hints import test_returns
+from tests.repair.reaping import test_cold_reaping, test_reaper, test_settling, test_shortening
+from tests.repair.rebalancing import test_direct_rows as direct
+from tests.repair.rebalancing import test_rare_ring_changes as rare_rings
+from tests.repair.rebalancing import test_ring_changes as moves
+from tests.repair.rebalancing import test_ring_changes_with_faults as test_ring_changes
+from tests.repair.rebuilding import test_absences, test_copied_directories, test_lost_disks, test_snapshots
+from tests.search.cluster import test_commands as queries
+from tests.search.cluster import test_faults as query_faults
+from tests.search.cluster import test_returns as query_returns
 from tests.simulation import test_operator_seeds as operator
-from tests.simulation import test_rare_ring_changes as rare_rings
-from tests.simulation import test_sections as paged
-from tests.simulation import test_shard_rules as shard_rules
-from tests.simulation import test_shard_switches as shard_switches
-from tests.simulation import test_table_survey as survey
+from tests.simulation import test_rare_orders
 from tests.simulation.bug import BUGS, Bug
 from tests.simulation.bugs import (
     ballots,
@@ -102,6 +90,7 @@ from tests.simulation.bugs import (
     two_leaders,
     types,
 )
+from tests.storage import test_sections_with_faults as paged
 
 FILES = (
     ballots,

@@ -258,7 +258,7 @@ os.kill(os.getpid(), 9)
 
 def test_flushed_rows_survive_a_kill(tmp_path: Path) -> None:
     killed = subprocess.run(
-        [sys.executable, "-c", WRITER, str(tmp_path / "tables")], cwd=Path(__file__).parents[2], check=False
+        [sys.executable, "-c", WRITER, str(tmp_path / "tables")], cwd=Path(__file__).parents[3], check=False
     )
     assert killed.returncode == -9
     tables = Tables(tmp_path / "tables")

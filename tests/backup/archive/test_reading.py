@@ -25,7 +25,7 @@ from respkv.config import shared_config
 from respkv.config.settings import Settings
 from respkv.errors import RefusedError
 from respkv.moments.notes import Clocks, state_note
-from tests.archive.nodes import CLUSTER, Disk, keys_at, keys_in, moment_of
+from tests.backup.archive.nodes import CLUSTER, Disk, keys_at, keys_in, moment_of
 from tests.storage.logs import flip, last_segment
 from tests.support.command_line import respkv
 

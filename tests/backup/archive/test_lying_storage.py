@@ -19,8 +19,8 @@ from respkv.backup.archived import Archived
 from respkv.cli.copy_commands import TERMINAL
 from respkv.engine.archiving import Role
 from respkv.errors import DamageError
-from tests.archive.fake_s3 import LIES, REPLACEMENTS, URL, running_fake_s3
-from tests.archive.nodes import CLUSTER, RETENTION_S, keys_at, keys_in
+from tests.backup.archive.fake_s3 import LIES, REPLACEMENTS, URL, running_fake_s3
+from tests.backup.archive.nodes import CLUSTER, RETENTION_S, keys_at, keys_in
 
 SEEDS = range(int(os.environ.get("RESPKV_TEST_ARCHIVE_SEEDS", "8")))
 

@@ -14,7 +14,7 @@ import pytest
 from respkv.backup.archive.choice import Choice, Reason, Refusal, Request, Target, choose
 from respkv.backup.archive.times import LAG_MS, coverage_at, spans_at
 from respkv.backup.coverage import Coverage
-from tests.archive.histories import START_MS, TICK_MS, History, World
+from tests.backup.archive.histories import START_MS, TICK_MS, History, World
 
 SEEDS = range(int(os.environ.get("RESPKV_TEST_ARCHIVES", "150")))
 PRODUCTION = "production"

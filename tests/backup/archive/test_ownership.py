@@ -15,7 +15,7 @@ from respkv.backup.archive.storage import Folder, StorageAwayError
 from respkv.engine.archiving import Role
 from respkv.storage.disk.files import write_atomic
 from respkv.storage.disk.holds import ARCHIVE_CLAIMS
-from tests.archive.nodes import keys_at
+from tests.backup.archive.nodes import keys_at
 
 
 @pytest.fixture

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.archive.nodes import disks
+from tests.backup.archive.nodes import disks
 
 
 @pytest.fixture

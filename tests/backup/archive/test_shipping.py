@@ -18,7 +18,7 @@ from respkv.errors import DamageError
 from respkv.moments.notes import Clocks
 from respkv.storage.disk.holds import held_bytes
 from respkv.storage.log_format import LOG_CHECKPOINT
-from tests.archive.nodes import RETENTION_S, keys_at
+from tests.backup.archive.nodes import RETENTION_S, keys_at
 from tests.storage.logs import flip, last_segment
 from tests.support.command_line import respkv
 
