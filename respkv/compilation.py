@@ -43,7 +43,7 @@ _HOT_BY_PACKAGE: Final = {
     "datatypes.json": "texts selectors paths cells totals orphans containers tree parts documents",
     "datatypes.kinds": "base strings hashes sets sorted_sets lists streams filters documents hidden table",
     "datatypes": "collection folding packed packed_hashes packed_totals validity",
-    "scripting": "machine",
+    "scripting": "interpreter",
     "storage": "log_format timetables overdue key_counts freeze hash_trees section_rows garbage open_collections "
     "tree_changes dirty_keys changes cached_rows reference_bits residency store load_queue direct_rows "
     "cold_reapable long_rows section_cache paged_rows stored_collections collection_freeze store_loading "

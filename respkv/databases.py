@@ -46,9 +46,14 @@ def prefix_for(database: int, *, is_spread: bool) -> bytes:
     return SPREAD if is_spread and not database else PREFIX_START + bytes((database,))
 
 
+def is_shard(group: int) -> bool:
+    """Return whether a group is a shard of database 0. Every other group is a whole database, and has its number."""
+    return group >= DATABASES
+
+
 def linearizable_prefix(group: int) -> bytes:
     """Return the prefix of the keys of a group."""
-    return PREFIX_START + bytes((_LINEARIZABLE + group,)) if group < DATABASES else SHARDED
+    return SHARDED if is_shard(group) else PREFIX_START + bytes((_LINEARIZABLE + group,))
 
 
 def hidden_key(group: int, name: bytes) -> bytes:
@@ -58,12 +63,12 @@ def hidden_key(group: int, name: bytes) -> bytes:
 
 def key_of_group(group: int) -> bytes:
     """Return a stored name that leads a command to the leader of a group."""
-    return linearizable_prefix(group) if group < DATABASES else hidden_key(group, b"")
+    return hidden_key(group, b"") if is_shard(group) else linearizable_prefix(group)
 
 
 def name_of_group(group: int) -> str:
     """Return what the log calls a group."""
-    return f"the linearizable database {group}" if group < DATABASES else f"shard {group - DATABASES} of database 0"
+    return f"shard {group - DATABASES} of database 0" if is_shard(group) else f"the linearizable database {group}"
 
 
 def has_prefix(key: bytes) -> bool:

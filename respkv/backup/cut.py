@@ -27,7 +27,7 @@ from respkv.consensus.ballots import proposal_key, writes_in
 from respkv.errors import DamageError
 from respkv.ids import NodeId
 from respkv.placement.decoding import decode_ring
-from respkv.scripting.machine import sha1_of
+from respkv.scripting.interpreter import sha1_of
 from respkv.storage.freeze import in_tables
 from respkv.storage.row_keys import row_key
 from respkv.storage.store import Store

@@ -29,7 +29,7 @@ from respkv.consensus.ballots import (
 from respkv.consensus.messages import BALLOT, Answer, Question, Verdict
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica, check_pairs
-from respkv.databases import DATABASES, GROUPS, linearizable_prefix
+from respkv.databases import GROUPS, is_shard, linearizable_prefix
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.storage.log_format import LOG_WRITES
@@ -142,7 +142,7 @@ class Acceptor:
                 return Answer(Verdict.OTHER_LEADER)
             # The next shards use the same hidden keys on other replicas. A ballot granted after the seal could be
             # higher than theirs, and its proposal would then replace their proposals in a repair or a backup.
-            if group >= DATABASES and self._coordinator.writes.is_sealed(0):
+            if is_shard(group) and self._coordinator.writes.is_sealed(0):
                 return Answer(Verdict.UNABLE)
         return Answer(Verdict.OUTBID, self.promise(group)) if ballot < promised else None
 

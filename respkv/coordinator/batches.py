@@ -238,16 +238,16 @@ class EnteringBatch(WriteBatch):
 class FallbackSet:
     """The fallbacks that together take the records of one unreachable owner. They count as one node."""
 
-    __slots__ = ("keys", "shares_left")
+    __slots__ = ("keys", "writes_left")
 
     def __init__(self) -> None:
         self.keys: dict[NodeId, set[bytes]] = {}
         """The keys that were sent to each of them. Empty if this node keeps the hints."""
-        self.shares_left = 0
-        """Shares that no fallback has acknowledged yet."""
+        self.writes_left = 0
+        """How many writes to these fallbacks are not acknowledged yet."""
 
 
-class Share(Parcel):
+class FallbackWrite(Parcel):
     """The part of an owner's records that one fallback is to take."""
 
     __slots__ = ("batch", "owner")
@@ -364,7 +364,7 @@ class ReadBatch(ReadTally):
         return sum(map(len, self.best))
 
 
-Batch = ReadBatch | WriteBatch | Share
+Batch = ReadBatch | WriteBatch | FallbackWrite
 """What waits for answers, and has a deadline."""
 
 

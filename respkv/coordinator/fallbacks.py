@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from respkv.coordinator.batches import FallbackSet, Share, WriteBatch
+from respkv.coordinator.batches import FallbackSet, FallbackWrite, WriteBatch
 from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.routes import Route
@@ -54,7 +54,7 @@ class Fallbacks:
         self._take_in = take_in
         self._finish = finish
         self.table: RouteTable
-        self.shares: dict[int, Share] = {}
+        self.in_flight: dict[int, FallbackWrite] = {}
         """What was sent to fallbacks and is not acknowledged yet, by sequence."""
 
     # --- Instead of a node that does not take a batch.
@@ -69,7 +69,7 @@ class Fallbacks:
         owners = self._owners_behind(batch, node)
         if not self.table.sloppy or not batch.items or not owners:
             return False
-        asked = [self._share_out(batch, owner, batch.items) for owner in owners if owner not in batch.diverted]
+        asked = [self._distribute(batch, owner, batch.items) for owner in owners if owner not in batch.diverted]
         return all(asked)
 
     def keep_for(self, batch: WriteBatch, node: NodeId) -> None:
@@ -139,24 +139,24 @@ class Fallbacks:
         items = iter(pairs)
         return [word for pair in zip(items, items, strict=True) if self._hints.is_held(pair[0]) for word in pair]
 
-    # --- Shares of other fallbacks.
+    # --- Writes to other fallbacks.
 
-    def _share_out(self, batch: WriteBatch, owner: NodeId, pairs: list[bytes]) -> bool:
+    def _distribute(self, batch: WriteBatch, owner: NodeId, pairs: list[bytes]) -> bool:
         """Send an owner's records to fallbacks.
 
         Returns False if there is none for some of them. Then nothing was sent.
         """
-        shares = self._find_fallbacks(batch, pairs)
-        if shares is None:
+        by_fallback = self._find_fallbacks(batch, pairs)
+        if by_fallback is None:
             return False
         fallback_set = batch.diverted.setdefault(owner, FallbackSet())
-        fallback_set.shares_left += len(shares)
-        for fallback, items in sorted(shares.items()):
+        fallback_set.writes_left += len(by_fallback)
+        for fallback, items in sorted(by_fallback.items()):
             fallback_set.keys.setdefault(fallback, set()).update(items[::2])
             if fallback == self._me:
                 self._keep(batch, owner, items, lambda: self._count(batch, owner))
             else:
-                self._send(Share(batch, owner, items), fallback)
+                self._send(FallbackWrite(batch, owner, items), fallback)
         return True
 
     def _find_fallbacks(self, batch: WriteBatch, pairs: list[bytes]) -> dict[NodeId, list[bytes]] | None:
@@ -170,7 +170,7 @@ class Fallbacks:
             route.stored_set | {peer for peer, _ in route.fallback_peers} | ({self._me} if route.local_write else set())
         )
         asked = [(node, keys) for fallback_set in batch.diverted.values() for node, keys in fallback_set.keys.items()]
-        shares: dict[NodeId, list[bytes]] = {}
+        by_fallback: dict[NodeId, list[bytes]] = {}
         items = iter(pairs)
         for key, record in zip(items, items, strict=True):
             busy = taken.union([node for node, keys in asked if key in keys])
@@ -178,59 +178,59 @@ class Fallbacks:
             fallback = next((node for node in preference if node not in busy and node in table.usable), None)
             if fallback is None:
                 return None
-            shares.setdefault(fallback, []).extend((key, record))
-        return shares
+            by_fallback.setdefault(fallback, []).extend((key, record))
+        return by_fallback
 
-    def _send(self, share: Share, fallback: NodeId) -> None:
+    def _send(self, write: FallbackWrite, fallback: NodeId) -> None:
         turn = self._turn
-        share.waiting.add(fallback)
-        share.sequence, share.sent_at, share.asked_at = turn.next_sequence(), turn.now, turn.came_at()
-        self.shares[share.sequence] = share
-        self._deadlines.watch(share)
-        body = frames.pack_owners((share.owner,)) + _encode(share.items)
+        write.waiting.add(fallback)
+        write.sequence, write.sent_at, write.asked_at = turn.next_sequence(), turn.now, turn.came_at()
+        self.in_flight[write.sequence] = write
+        self._deadlines.watch(write)
+        body = frames.pack_owners((write.owner,)) + _encode(write.items)
         if turn.fits(fallback, body):
-            turn.post(fallback, frames.FALLBACK_WRITE, share.sequence, body)
+            turn.post(fallback, frames.FALLBACK_WRITE, write.sequence, body)
         else:
-            self.lose(share)
+            self.lose(write)
 
-    def acknowledge(self, share: Share, peer: NodeId) -> None:
-        if peer in share.waiting:
-            self._close(share)
-            self._count(share.batch, share.owner)
+    def acknowledge(self, write: FallbackWrite, peer: NodeId) -> None:
+        if peer in write.waiting:
+            self._close(write)
+            self._count(write.batch, write.owner)
 
-    def _close(self, share: Share) -> None:
-        share.open = False
-        share.waiting.clear()
-        del self.shares[share.sequence]
+    def _close(self, write: FallbackWrite) -> None:
+        write.open = False
+        write.waiting.clear()
+        del self.in_flight[write.sequence]
 
     def _count(self, batch: WriteBatch, owner: NodeId) -> None:
-        """A share is in a log. With the last one, the fallbacks together count as one replica."""
+        """Count a fallback write that is in a log. With the last one, the fallbacks together count as one replica."""
         fallback_set = batch.diverted[owner]
-        fallback_set.shares_left -= 1
-        if fallback_set.shares_left == 0 and batch.tally.acknowledge_for(owner) and batch.open:
+        fallback_set.writes_left -= 1
+        if fallback_set.writes_left == 0 and batch.tally.acknowledge_for(owner) and batch.open:
             self._finish(batch)
 
-    def lose(self, share: Share) -> None:
-        """A fallback will not take its share: ask the next ones, or keep hints here."""
-        self._close(share)
-        fallback_set = share.batch.diverted[share.owner]
-        # The shares of the next fallbacks take the place of this one.
-        fallback_set.shares_left -= 1
-        if not self.table.sloppy or not self._share_out(share.batch, share.owner, share.items):
-            fallback_set.shares_left += 1
-            self._keep(share.batch, share.owner, share.items)
+    def lose(self, write: FallbackWrite) -> None:
+        """A fallback will not take its records: ask the next ones, or keep hints here."""
+        self._close(write)
+        fallback_set = write.batch.diverted[write.owner]
+        # The writes to the next fallbacks take the place of this one.
+        fallback_set.writes_left -= 1
+        if not self.table.sloppy or not self._distribute(write.batch, write.owner, write.items):
+            fallback_set.writes_left += 1
+            self._keep(write.batch, write.owner, write.items)
 
-    def give_up(self, share: Share) -> None:
-        """A fallback did not acknowledge its share in time: keep hints here."""
-        if share.open:
-            self._close(share)
-            self._keep(share.batch, share.owner, share.items)
+    def give_up(self, write: FallbackWrite) -> None:
+        """A fallback did not acknowledge its write in time: keep hints here."""
+        if write.open:
+            self._close(write)
+            self._keep(write.batch, write.owner, write.items)
 
     def on_refused(self, peer: NodeId, sequence: int) -> None:
-        share = self.shares.get(sequence)
-        if share is not None and peer in share.waiting:
-            self.lose(share)
+        write = self.in_flight.get(sequence)
+        if write is not None and peer in write.waiting:
+            self.lose(write)
 
     def on_peer_closed(self, peer: NodeId) -> None:
-        for share in [share for share in self.shares.values() if peer in share.waiting]:
-            self.lose(share)
+        for write in [write for write in self.in_flight.values() if peer in write.waiting]:
+            self.lose(write)

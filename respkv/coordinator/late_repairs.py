@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from respkv.coordinator.batches import Share, WriteBatch
+from respkv.coordinator.batches import FallbackWrite, WriteBatch
 from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.ids import NodeId
 from respkv.storage.load_queue import LoadQueue
@@ -38,11 +38,11 @@ class LateRepairs:
         self.takes_fallback_repairs: Callable[[NodeId], bool]
         """Returns whether the release of a peer knows FALLBACK_REPAIR. The package `regions` sets this."""
 
-    def send(self, sent: WriteBatch | Share, peer: NodeId, keys: list[bytes]) -> None:
+    def send(self, sent: WriteBatch | FallbackWrite, peer: NodeId, keys: list[bytes]) -> None:
         """Repair the keys that a peer has not stored. Its answer to the repair acknowledges all of `sent`."""
-        batch = sent.batch if isinstance(sent, Share) else sent
+        batch = sent.batch if isinstance(sent, FallbackWrite) else sent
         assert batch.is_entering, "rule 1: only writes of other regions are repaired at any age"
-        owners = (sent.owner,) if isinstance(sent, Share) else dict(sent.route.fallback_peers).get(peer, ())
+        owners = (sent.owner,) if isinstance(sent, FallbackWrite) else dict(sent.route.fallback_peers).get(peer, ())
         if owners and not self.takes_fallback_repairs(peer):
             self._lose(peer, sent.sequence)
         else:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from respkv.coordinator.batches import Share, WriteBatch
+from respkv.coordinator.batches import FallbackWrite, WriteBatch
 from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.datatypes.collection import merge
 from respkv.transport import frames
@@ -31,7 +31,7 @@ class Restamping:
 
     def judge(
         self,
-        sent: WriteBatch | Share,
+        sent: WriteBatch | FallbackWrite,
         batch: WriteBatch,
         newer: dict[int, int],
         others: Iterable[tuple[list[bytes], WriteBatch]],
@@ -39,7 +39,7 @@ class Restamping:
         """Return the indices of the records that need no further care, and [key, record, ...] to send again.
 
         `newer` maps the index of a record to the stamp of the version that won. `sent` is the batch or a fallback's
-        share of it, and `others` are all records on their way, each list with its batch.
+        fallback write of it, and `others` are all records on their way, each list with its batch.
         """
         assert batch.may_restamp(), "rule 2 of `writes`: a write gets one new stamp at most"
         keys = sent.items[::2]
@@ -67,7 +67,7 @@ class Restamping:
                 pairs += (key, restamped(record, self._clock.next()))
         return finished, pairs
 
-    def _was_earlier(self, sent: WriteBatch | Share, stamp: int, winner: int) -> bool:
+    def _was_earlier(self, sent: WriteBatch | FallbackWrite, stamp: int, winner: int) -> bool:
         """Return whether a version that won over one of our records counts as written before it.
 
         If it was, its clock is ahead, and our later write must not lose to it. If it was written after ours was sent,

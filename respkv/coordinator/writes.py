@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.batches import BLIND_WRITES, EnteringBatch, ReplyQueue, Share, WriteBatch, Writing
+from respkv.coordinator.batches import BLIND_WRITES, EnteringBatch, FallbackWrite, ReplyQueue, WriteBatch, Writing
 from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.coordinator.fallbacks import Fallbacks, TakeIn
 from respkv.coordinator.late_repairs import LateRepairs
@@ -102,7 +102,7 @@ class Writes:
         self._has_regions = False
 
     def __len__(self) -> int:
-        return len(self._in_flight) + len(self._fallbacks.shares) + len(self.relay)
+        return len(self._in_flight) + len(self._fallbacks.in_flight) + len(self.relay)
 
     def use_routes(self, table: RouteTable) -> None:
         self.routes = table.routes
@@ -409,15 +409,15 @@ class Writes:
 
     def on_ack(self, peer: NodeId, sequences: list[int]) -> None:
         """A replica has all records of these batches in its log."""
-        in_flight, shares = self._in_flight, self._fallbacks.shares
+        in_flight, fallback_writes = self._in_flight, self._fallbacks.in_flight
         for sequence in sequences:
             batch = in_flight.get(sequence)
             if batch is not None:
                 self._acknowledge(batch, peer)
-            elif sequence in shares:
-                share = shares[sequence]
-                self._fallbacks.acknowledge(share, peer)
-                self._release_near(share.batch)
+            elif sequence in fallback_writes:
+                write = fallback_writes[sequence]
+                self._fallbacks.acknowledge(write, peer)
+                self._release_near(write.batch)
             else:
                 self.relay.on_ack(peer, sequence)
 
@@ -426,7 +426,7 @@ class Writes:
 
         `numbers` is [index, stamp, index, stamp, ...].
         """
-        sent = self._in_flight.get(sequence) or self._fallbacks.shares.get(sequence)
+        sent = self._in_flight.get(sequence) or self._fallbacks.in_flight.get(sequence)
         if sent is None or peer not in sent.waiting:
             return
         indices, stamps = numbers[::2], numbers[1::2]
@@ -434,7 +434,7 @@ class Writes:
             msg = "acknowledges what was not sent"
             raise PeerProtocolError(msg)
         not_stored = {index for index, stamp in zip(indices, stamps, strict=True) if stamp == frames.NOT_STORED}
-        batch = sent.batch if isinstance(sent, Share) else sent
+        batch = sent.batch if isinstance(sent, FallbackWrite) else sent
         if sent.open and batch.open and batch.may_restamp():
             not_stored -= self._send_again(sent, batch, dict(zip(indices, stamps, strict=True)))
         if not not_stored:
@@ -444,7 +444,7 @@ class Writes:
         else:
             self.on_refused(peer, sequence)
 
-    def _send_again(self, sent: WriteBatch | Share, batch: WriteBatch, newer: dict[int, int]) -> set[int]:
+    def _send_again(self, sent: WriteBatch | FallbackWrite, batch: WriteBatch, newer: dict[int, int]) -> set[int]:
         """Send records that lost to an earlier write again. Returns the indices that need no further care."""
         others = [*self._sent(), *((other.items, other) for other in self._opened)]
         finished, pairs = self._restamping.judge(sent, batch, newer, others)
@@ -459,8 +459,8 @@ class Writes:
 
     def _sent(self) -> list[tuple[list[bytes], WriteBatch]]:
         """Return all records on their way, in lists, each with its batch."""
-        shares = [(share.items, share.batch) for share in self._fallbacks.shares.values()]
-        return [(batch.items, batch) for batch in self._in_flight.values()] + shares
+        diverted = [(write.items, write.batch) for write in self._fallbacks.in_flight.values()]
+        return [(batch.items, batch) for batch in self._in_flight.values()] + diverted
 
     def entering_keys(self) -> set[bytes]:
         """Return the keys whose records of other regions are on their way. These may be old, and can become hints."""
@@ -560,9 +560,9 @@ class Writes:
             if self._fallbacks.send_to_fallbacks(batch, peer):
                 self._request_stats.statistics.speculative_writes_total += batch.count
 
-    def give_up(self, batch: WriteBatch | Share) -> None:
+    def give_up(self, batch: WriteBatch | FallbackWrite) -> None:
         """A batch is late: keep hints of what was not acknowledged, and return an error to clients that still wait."""
-        if isinstance(batch, Share):
+        if isinstance(batch, FallbackWrite):
             self._fallbacks.give_up(batch)
             return
         late = sorted(batch.waiting - {self._me})
@@ -591,9 +591,9 @@ class Writes:
     # --- What the log must keep.
 
     def oldest_turn(self) -> int | None:
-        if not self._in_flight and not self._fallbacks.shares and not self.relay.in_flight:
+        if not self._in_flight and not self._fallbacks.in_flight and not self.relay.in_flight:
             return None
-        turns = [share.batch.turn for share in self._fallbacks.shares.values()] + self.relay.oldest_turns()
+        turns = [write.batch.turn for write in self._fallbacks.in_flight.values()] + self.relay.oldest_turns()
         for batch in self._in_flight.values():
             turns.append(batch.turn)
             break

@@ -146,7 +146,7 @@ def _intervals_count(context: CausalContext) -> int:
     return count
 
 
-class Survey(NamedTuple):
+class FoldBasis(NamedTuple):
     """What a leader has learned from all members before it folds a key."""
 
     stamp: int
@@ -154,37 +154,35 @@ class Survey(NamedTuple):
     living: frozenset[bytes]
     """The actors of the members."""
     ripe: int
-    """Totals above this stamp stay: an older write may be under way, or their actor may have begun after the survey."""
+    """Totals above this stamp stay: an older write may be under way, or their actor may be too new for `living`."""
     replicas: list[CausalContext]
     """What each replica has seen of the key."""
 
 
-def fold(collection: Collection, places: list[Place], survey: Survey, *, after: int) -> Collection | None:
+def fold(collection: Collection, places: list[Place], basis: FoldBasis, *, after: int) -> Collection | None:
     """Return the delta that folds some cells, or None if that would not shorten them. The collection is not changed.
 
-    Nobody else has made a fold between `after` and the stamp of the survey.
+    Nobody else has made a fold between `after` and the stamp of `basis`.
     """
-    context, stamp, version = collection.context, survey.stamp, stamped(survey.stamp, FOLDER)
-    ends = [intervals[-1] for actor, intervals in context.intervals.items() if actor not in survey.living]
+    context, stamp, version = collection.context, basis.stamp, stamped(basis.stamp, FOLDER)
+    ends = [intervals[-1] for actor, intervals in context.intervals.items() if actor not in basis.living]
     if max([stamp_at(context.floor, 0), *ends]) >= stamp:
         return None
     delta = Collection(CausalContext())
     if collection.expiry[:VERSION_BYTES] < version:
         # No record is older than its expiry. A later one reaches the other copies by its own delta.
         delta.expiry = collection.expiry
-    is_everywhere = RECEIPTS in collection.parts and all(
-        map(context.between(0, survey.ripe).is_within, survey.replicas)
-    )
+    is_everywhere = RECEIPTS in collection.parts and all(map(context.between(0, basis.ripe).is_within, basis.replicas))
     for kind, name in places:
         cell = collection.parts[kind].cells.get(name) if kind in collection.parts else None
         if kind == RECEIPTS:
-            if cell is not None and is_everywhere and _is_spent(collection, name, cell, survey):
+            if cell is not None and is_everywhere and _is_spent(collection, name, cell, basis):
                 delta.gone[kind, name] = versions_in(cell)
             continue
         if kind == HASH and _is_overdue(collection, name, stamp):
             continue
-        numbers, living = numbers_of(kind), survey.living | _with_receipts(collection, kind, name)
-        dead = _foldable(numbers, cell, survey._replace(living=living))
+        numbers, living = numbers_of(kind), basis.living | _with_receipts(collection, kind, name)
+        dead = _foldable(numbers, cell, basis._replace(living=living))
         total = _sum(numbers, cell, dead, version=version) if dead else b""
         if not total:
             continue
@@ -220,10 +218,10 @@ def _is_unused(collection: Collection, name: bytes, cell: Cell) -> bool:
     return not is_in_use(name, cell, None if numbers is None else numbers.cells)
 
 
-def _is_spent(collection: Collection, name: bytes, cell: Cell, survey: Survey) -> bool:
+def _is_spent(collection: Collection, name: bytes, cell: Cell, basis: FoldBasis) -> bool:
     """Return whether no total can come any more to which a receipt applies."""
     return _is_unused(collection, name, cell) and all(
-        stamp_at(version, 0) <= survey.ripe and all(seen.has_seen(version) for seen in survey.replicas)
+        stamp_at(version, 0) <= basis.ripe and all(seen.has_seen(version) for seen in basis.replicas)
         for version in versions_in(cell)
     )
 
@@ -250,7 +248,7 @@ def totals_count(collection: Collection, place: Place) -> int:
     return len(cell[1]) if isinstance(cell, list) else 0
 
 
-def _foldable(numbers: Numbers, cell: Cell, survey: Survey) -> list[bytes]:
+def _foldable(numbers: Numbers, cell: Cell, basis: FoldBasis) -> list[bytes]:
     """Return the anchor and then the totals to replace, or nothing if a fold is not safe or would gain nothing."""
     totals = numbers.counting_totals(cell)
     if not totals or len(totals) != len(cell[1]):
@@ -261,15 +259,13 @@ def _foldable(numbers: Numbers, cell: Cell, survey: Survey) -> list[bytes]:
     dead = [
         total
         for total in others
-        if total[ACTOR_AT:VERSION_BYTES] not in survey.living and stamp_at(total, 0) <= survey.ripe
+        if total[ACTOR_AT:VERSION_BYTES] not in basis.living and stamp_at(total, 0) <= basis.ripe
     ]
     anchors = [total for total in others if total[:VERSION_BYTES] == anchor_of(sums[0])] if sums else dead[:1]
     replaced = sorted([total for total in dead + sums if total not in anchors])
     if not anchors or not replaced or (len(replaced) == 1 and not numbers.replaced_by(replaced[0])):
         return []
-    is_everywhere = all(
-        seen.has_seen(total[:VERSION_BYTES]) for seen in survey.replicas for total in anchors + replaced
-    )
+    is_everywhere = all(seen.has_seen(total[:VERSION_BYTES]) for seen in basis.replicas for total in anchors + replaced)
     return anchors + replaced if is_everywhere else []
 
 

@@ -212,7 +212,7 @@ class Keyspace(KeyChanges):
             collections=self.collections,
             outdated=self._outdated,
             limits=None if self.holds_copies else self.limits,
-            limits_bitmaps=not self.rules.is_decided,
+            limits_bitmaps=not self.rules.is_linearizable,
         )
 
     # --- keys of any type
@@ -283,9 +283,9 @@ class Keyspace(KeyChanges):
         if not self.has_expired(key):
             return False
         if not records.is_collection(record):
-            if self.rules.is_decided:
+            if self.rules.is_linearizable:
                 self.write_record(key, records.tombstone(stamp=self.clock.next(), actor=self.local_actor.actor))
-            return self.rules.is_decided
+            return self.rules.is_linearizable
         partition = self.partition(key)
         self.keep(partition, key)
         collection, version = self.store.open(partition, key), self.next_version(partition, record)
@@ -340,7 +340,7 @@ class Keyspace(KeyChanges):
         if not self.limits.gathered_bytes_max or not self.store.elements.is_divided(key):
             return True
         collection = self.collection(key)
-        if self.rules.is_decided and collection.kind() == STRING:
+        if self.rules.is_linearizable and collection.kind() == STRING:
             return True
         return self.fits(collection.packed_bytes(), count=collection.count())
 

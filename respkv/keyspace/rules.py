@@ -25,13 +25,15 @@ from respkv.versions.records import FOREVER, HASH, fields_due_ms, has_only_expir
 class Rules(ABC):
     """The decisions that differ between the three kinds of rules."""
 
-    def __init__(self, resets: Resets, *, merges_writes: bool, expects_late_writes: bool, is_decided: bool) -> None:
+    def __init__(
+        self, resets: Resets, *, merges_writes: bool, expects_late_writes: bool, is_linearizable: bool
+    ) -> None:
         self.resets = resets
         self.merges_writes = merges_writes
         """Whether a write may have to be merged with a concurrent one. Only then are totals, unions and bounds used."""
         self.expects_late_writes = expects_late_writes
         """Whether earlier writes of the keys may still be in transit, even if nothing has failed."""
-        self.is_decided = is_decided
+        self.is_linearizable = is_linearizable
         """Whether every outcome needs a majority, even that a key has expired or holds nothing."""
 
     @abstractmethod
@@ -64,7 +66,7 @@ class OneLeader(Rules):
     """An available database in one region."""
 
     def __init__(self, resets: Resets) -> None:
-        super().__init__(resets, merges_writes=True, expects_late_writes=False, is_decided=False)
+        super().__init__(resets, merges_writes=True, expects_late_writes=False, is_linearizable=False)
 
     def end_before_write(self, collection: Collection, version: bytes, *, now_ms: int) -> None:
         self.resets.clear(collection, version)
@@ -93,7 +95,7 @@ class LeaderInEachRegion(Rules):
     """An available database in several regions. The numbered rules are those of `endings`."""
 
     def __init__(self, resets: Resets, endings: Endings) -> None:
-        super().__init__(resets, merges_writes=True, expects_late_writes=True, is_decided=False)
+        super().__init__(resets, merges_writes=True, expects_late_writes=True, is_linearizable=False)
         self._endings = endings
 
     def end_before_write(self, collection: Collection, version: bytes, *, now_ms: int) -> None:
@@ -125,7 +127,7 @@ class Decided(OneLeader):
 
     def __init__(self, resets: Resets) -> None:
         super().__init__(resets)
-        self.merges_writes, self.is_decided = False, True
+        self.merges_writes, self.is_linearizable = False, True
 
 
 def rules_for(*, is_linearizable: bool, has_regions: bool, resets: Resets, endings: Endings) -> Rules:

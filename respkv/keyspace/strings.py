@@ -103,7 +103,7 @@ def add_integer(db: Keyspace, key: bytes, amount: int) -> int:
 
 def resolve(db: Keyspace, key: bytes, value: bytes, seen: bytes) -> None:
     """Replace those siblings of a string that a context covers."""
-    if db.rules.is_decided:
+    if db.rules.is_linearizable:
         raise ClientError("the keys of a linearizable database have no siblings")
     db.has_replaced = True
     record = records.string(value, stamp=db.clock.next(), actor=db.local_actor.actor)

@@ -192,7 +192,7 @@ class BlockedCommands:
                 if not self._waits.has(key) and self._offers.can_add(key, wait.token):
                     return False
         keys, busy = job.keys, self._reservations.busy
-        if self._keyspace.rules.is_decided:
+        if self._keyspace.rules.is_linearizable:
             keys = [key for each in (reserved, held_keys, busy) for key in self._first_in_group(keys[0], each)]
         if not any(key in reserved or key in held_keys for key in keys) or self._may_join(job):
             return False
@@ -227,7 +227,7 @@ class BlockedCommands:
         wait = decode_wait(job.words[1])
         # It may be listed already, if it was renewed or the link was broken.
         self._waits.discard(wait.token)
-        if self._keyspace.rules.is_decided and not wait.milliseconds and not wait.is_renewed:
+        if self._keyspace.rules.is_linearizable and not wait.milliseconds and not wait.is_renewed:
             return False  # Its nil has to be confirmed now.
         is_disputed = job.partition in self._disputed
         if wait.has_lost_leader or is_disputed:
@@ -253,7 +253,7 @@ class BlockedCommands:
         words, key = job.words, job.keys[0]
         if words[0] == ISOLATE:
             keys, reserved = job.keys, self._reservations.reserved
-            if self._keyspace.rules.is_decided:
+            if self._keyspace.rules.is_linearizable:
                 keys = self._first_in_group(key, reserved) or keys  # Rule 6.
             return all(reserved.get(each, {}).keys() == {words[-3]} for each in keys)
         if words[0] == WAIT:

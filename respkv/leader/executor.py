@@ -626,7 +626,7 @@ class Executor(BatchRunner):
                 left_bytes = 0
             if place and self._load_queue.needs_sections(job.keys):
                 left_bytes = 0
-            if keyspace.rules.is_decided and left_bytes > 0 and not self._delete_expired_fields(job):
+            if keyspace.rules.is_linearizable and left_bytes > 0 and not self._delete_expired_fields(job):
                 left_bytes = 0
             if job.is_write and write_error is not None and (deletion_error is not None or not self._is_exempt(job)):
                 job.refuse(write_error)
@@ -669,9 +669,9 @@ class Executor(BatchRunner):
                 if needed.script:
                     job.sought = [*job.sought, needed.script]
                 job.restarts_left -= bool(needed.keys)
-                if needed.keys and not keyspace.rules.is_decided:
+                if needed.keys and not keyspace.rules.is_linearizable:
                     self._summaries.note_restart(job)
-                if keyspace.rules.is_decided and job.restarts_left <= -FURTHER_RESTARTS:
+                if keyspace.rules.is_linearizable and job.restarts_left <= -FURTHER_RESTARTS:
                     job.refuse(ClientError("each time the command ran, it used further keys; nothing was done"))
                     return True
                 if not needed.keys and not needed.script:
@@ -686,7 +686,9 @@ class Executor(BatchRunner):
         keyspace, words = self.keyspace, job.words
         replies: list[bytes] = []
         events: list[Event | Message] = []
-        is_awaited = self.reservations.is_followed and (keyspace.rules.is_decided or self.waits.concern(job.keys[0]))
+        is_awaited = self.reservations.is_followed and (
+            keyspace.rules.is_linearizable or self.waits.concern(job.keys[0])
+        )
         if not (keyspace.has_fragments or is_awaited):
             for call in job.calls():
                 job.words = call
@@ -749,7 +751,7 @@ class Executor(BatchRunner):
         try:
             if self._store.elements.is_full:
                 self.check_room(job.run, job.keys)
-            if keyspace.rules.is_decided:
+            if keyspace.rules.is_linearizable:
                 self._delete_expired(job)
             elif not job.restarts_left:
                 self.host.scripts.has_restarted = True

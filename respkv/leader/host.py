@@ -38,7 +38,7 @@ def unchecked(db: Keyspace, further: list[bytes]) -> list[bytes]:
 
     In a linearizable database all of them do, because the leader must first delete those that have expired.
     """
-    return further if db.rules.is_decided else [key for key in further if key not in db.known]
+    return further if db.rules.is_linearizable else [key for key in further if key not in db.known]
 
 
 def reservations_in(db: Keyspace) -> Reservations:

@@ -1,4 +1,4 @@
-"""The texts of Lua scripts and function libraries, and the machine that runs them. Pure.
+"""The texts of Lua scripts and function libraries, and the interpreter that runs them. Pure.
 
 A text is identified by its SHA1. So a copy is never out of date, and it can come from any node.
 
@@ -24,7 +24,7 @@ from respkv.ids import NodeId
 from respkv.keyspace.undo import Undo
 from respkv.leader.key_names import KeyNames
 from respkv.resp.writer import OK, ONE, ZERO
-from respkv.scripting.machine import Caller, Library, Machine, Script, sha1_of
+from respkv.scripting.interpreter import Caller, Interpreter, Library, Script, sha1_of
 from respkv.storage.garbage import Garbage
 from respkv.storage.open_collections import OpenCollections
 from respkv.transport import frames
@@ -344,7 +344,7 @@ class Scripts:
     def __init__(self, *, turn: Turn, texts: Texts, node: ScriptNode) -> None:
         self._turn, self.texts, self.node = turn, texts, node
         self.names = node.names
-        self._machine: Machine | None = None
+        self._interpreter: Interpreter | None = None
         self._sha1s: dict[bytes, bytes] = {}
         """The SHA1s of recent short texts."""
         self.caller = b""
@@ -379,13 +379,13 @@ class Scripts:
         """By name, in small letters."""
 
     @property
-    def machine(self) -> Machine:
+    def interpreter(self) -> Interpreter:
         """Return the interpreter. Most nodes never need one."""
-        if self._machine is None:
-            self._machine = Machine(
+        if self._interpreter is None:
+            self._interpreter = Interpreter(
                 memory_bytes_max=LUA_BYTES_MAX, redis_version=self.node.redis_version, log=self._log
             )
-        return self._machine
+        return self._interpreter
 
     def _log(self, level: int, text: bytes) -> None:
         if len(self._turn.events) < LOG_LINES_MAX:
@@ -431,14 +431,14 @@ class Scripts:
             raise NoScriptError
         text = self.texts.use(sha1)
         if text.script is None:
-            text.script = self.machine.compile(text.source)
+            text.script = self.interpreter.compile(text.source)
         return text.script
 
     def compile(self, source: bytes) -> Script:
         """Return the script with this text, and keep it. Raises ClientError if it is wrong."""
         sha1 = self._sha1_of(source)
         if not self.texts.knows(sha1):
-            self.texts.keep(sha1, _Text(source, self.machine.compile(source)))
+            self.texts.keep(sha1, _Text(source, self.interpreter.compile(source)))
         return self.script(sha1)
 
     def _sha1_of(self, source: bytes) -> bytes:
@@ -467,8 +467,8 @@ class Scripts:
     def close(self) -> None:
         """Break the reference cycles of a result of `in_thread` once its thread has ended (see `server.collector`)."""
         self.clock = _no_time
-        if self._machine is not None:
-            self._machine.close()
+        if self._interpreter is not None:
+            self._interpreter.close()
 
     def rpc_handlers(self) -> list[RpcHandler]:
         return [KILL.served_by(self._serve_kill), RUNNING.served_by(self._serve_running)]
@@ -515,7 +515,7 @@ class Scripts:
 
     def load(self, source: bytes) -> Library:
         """Run the text of a library. Raises ClientError if it is wrong."""
-        return self.machine.load_library(source, Caller(self.clock, FIXED_S_MAX))
+        return self.interpreter.load_library(source, Caller(self.clock, FIXED_S_MAX))
 
     def source_of(self, library: str) -> bytes:
         """Return the text of a library."""
@@ -525,7 +525,7 @@ class Scripts:
 
     def used_bytes(self) -> int:
         """Return how much memory the interpreter takes."""
-        return 0 if self._machine is None else self._machine.used_bytes()
+        return 0 if self._interpreter is None else self._interpreter.used_bytes()
 
     def loaded_libraries(self) -> list[Library]:
         """Return the libraries, or none if no function was called since they changed."""

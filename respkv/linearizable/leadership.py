@@ -38,7 +38,7 @@ from respkv.consensus.leaders import find_detours
 from respkv.consensus.proposer import Learning, Proposer
 from respkv.consensus.rounds import Rounds
 from respkv.coordinator.route_table import RouteTable
-from respkv.databases import DATABASES, key_of_group, name_of_group
+from respkv.databases import is_shard, key_of_group, name_of_group
 from respkv.errors import ClientError, NoMajorityError, NoQuorumError, OverloadedError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.leader.batching import CommandBatch
@@ -297,7 +297,7 @@ class _Leadership:
 
     def _ask(self, batch: CommandBatch) -> Generator[Step, Any, None]:
         """Read the keys that were not used under this ballot. Commands that still lack a key leave the batch."""
-        sharers_count = self._owner.led_shards_count if self._group >= DATABASES else 1
+        sharers_count = self._owner.led_shards_count if is_shard(self._group) else 1
         unknown = self.proposer.unknown(batch.keys, sharers_count=sharers_count)
         if not unknown:
             return
@@ -506,7 +506,7 @@ class Leaderships:
     def follow_routes(self) -> None:
         if self._shards != self.local.table.ring.shards:
             self._shards = self.local.table.ring.shards
-            for group in [each for each in self._leaderships if each >= DATABASES]:
+            for group in [each for each in self._leaderships if is_shard(each)]:
                 self._leaderships.pop(group).retire()
         self._table = None
 
@@ -529,7 +529,7 @@ class Leaderships:
         layout, me = table.ring.layout, self._coordinator.me
         groups = [group for group in self._leaderships if table.first_live[layout.first(group)] == me]
         self._table, self._routed_here = table, [self._leaderships[group] for group in groups]
-        self.led_shards_count = max(len([group for group in groups if group >= DATABASES]), 1)
+        self.led_shards_count = max(len([group for group in groups if is_shard(group)]), 1)
 
     def tick(self) -> None:
         local = self.local

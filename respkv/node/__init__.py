@@ -1,6 +1,6 @@
 """A node as a synchronous object: departures = node.turn(now, arrivals). Pure.
 
-`node`        runs a turn, and has the order of the machines; `turns` defines what goes in and what comes out.
+`node`        runs a turn, and has the order of the tasks; `turns` defines what goes in and what comes out.
 `wiring`      builds and connects everything, from a `start_state`.
 `startup`     decides how a node starts, from what its directory holds; `restore` rebuilds its memory.
 `edits`       lets the members decide on the lines of their files that were edited.

@@ -22,6 +22,7 @@ from respkv.databases import (
     SHARDED_NUMBER,
     SHARDS_MAX,
     has_prefix,
+    is_shard,
     is_sharded,
     is_together,
     shown,
@@ -82,7 +83,7 @@ class Layout:
 
     def first(self, group: int) -> int:
         """Return the first partition of a database that is together, or the hidden partition of a shard."""
-        if group >= DATABASES:
+        if is_shard(group):
             return self.shards_start + (group - DATABASES) % self.ring_size
         return self.ring_size + (group - 1) % DATABASES * self.width
 

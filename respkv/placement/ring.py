@@ -34,7 +34,7 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 
 from respkv import formats
-from respkv.databases import DATABASES, SHARDS_DEFAULT
+from respkv.databases import DATABASES, SHARDS_DEFAULT, is_shard
 from respkv.errors import ConfigurationError
 from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId
 from respkv.placement.claim import Candidate, few_first_sets, first_runs, first_sets, in_turns, with_even_owners
@@ -338,7 +338,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def linearizable_sets(self) -> frozenset[int]:
         """The numbers of the replica sets of all groups."""
-        firsts = [self.layout.first(group) for group in self.deciding if group < DATABASES]
+        firsts = [self.layout.first(group) for group in self.deciding if not is_shard(group)]
         return frozenset([*range(self.size if self.shards else 0), *map(self.layout.set_number, firsts)])
 
     @cached_property

@@ -25,7 +25,7 @@ from respkv.transport.rpc_methods import RpcHandler
 class Regions:
     """The parts of a node that deal with other regions. Each node has them, because a region may join at any time.
 
-    `joining`, `comparisons` and `arrivals` are state machines, which the node runs in its turns.
+    `joining`, `comparisons` and `arrivals` are tasks, which the node runs in its turns.
     """
 
     def __init__(

@@ -2,9 +2,9 @@
 
 Pure: it knows neither keys nor nodes, and commands are run by its caller.
 
-`machine`   compiles and runs scripts, and bounds their memory and time
-`shebang`   the first line of scripts and libraries, such as `#!lua name=mylib`
-`bytecode`  keeps line numbers for error messages
+`interpreter`  compiles and runs scripts, and bounds their memory and time
+`shebang`      the first line of scripts and libraries, such as `#!lua name=mylib`
+`bytecode`     keeps line numbers for error messages
 
 The other files are in Lua and are loaded in this order. They share the table `respkv`, which scripts cannot reach.
 

@@ -27,7 +27,7 @@ local function as_value(value, reply, ...)
   return value
 end
 
--- Calls of Python need some memory (see `machine.py`).
+-- Calls of Python need some memory (see `interpreter.py`).
 local function make_room()
   collectgarbage()
   if gcinfo() > safe_kb then

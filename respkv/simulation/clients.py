@@ -162,8 +162,8 @@ class Connection:
         effects, in_shards = world.effects, world.scenario.is_sharded(database)
         if request.words[0] != b"SELECT" and database != world.scenario.emptied:
             if database or not world.scenario.shards:
-                is_decided = database == world.scenario.linearizable
-                kind = Feature.LINEARIZABLE if is_decided else Feature.TOGETHER if prefix else Feature.SPREAD
+                is_linearizable = database == world.scenario.linearizable
+                kind = Feature.LINEARIZABLE if is_linearizable else Feature.TOGETHER if prefix else Feature.SPREAD
                 effects.note(kind, request.replied)
             elif is_sharded(prefix):
                 # Operators also use database 0, but for no key.

@@ -256,11 +256,11 @@ class Documents(Programs):
             for each in self._flushes
             if story.database == self.world.scenario.flushed and each.outcome is not Outcome.REFUSED
         ]
-        is_decided = story.database == world.scenario.linearizable
+        is_linearizable = story.database == world.scenario.linearizable
         reading = Reading(
             story,
             is_due=lambda each: is_due is not None and is_due(each) and not self._may_be_lost(story, each),
-            is_settled=lambda each: is_decided or (is_settled and not self._may_be_lost(story, each)),
+            is_settled=lambda each: is_linearizable or (is_settled and not self._may_be_lost(story, each)),
             is_earlier=self._is_earlier,
             flushes=evictions + flushes,
         )

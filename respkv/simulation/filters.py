@@ -163,11 +163,11 @@ class Filters(Programs):
             yield f"the filter {story.key!r} of database {story.database} counts {count} items, not {least} to {most}"
 
     def _check_reads(self, story: _Story) -> Iterator[str]:
-        is_decided = story.database == self.world.scenario.linearizable
+        is_linearizable = story.database == self.world.scenario.linearizable
         for addition, (read, found) in itertools.product(self._kept(story), story.reads):
             write = addition.request
             is_due = is_done_before(write, read) and is_fresh(self.world, read)
-            if write.replied < read.invoked if is_decided else is_due:
+            if write.replied < read.invoked if is_linearizable else is_due:
                 yield from _missing(addition, found, where=f"for {read}")
 
     def check_cut(self, snapshot: Snapshot) -> Iterator[str]:

@@ -178,10 +178,10 @@ class Ledgers(Programs):
 
     def _check_audit(self, database: int, audit: Request, found: dict[bytes, list[bytes]]) -> Iterator[str]:
         scenario = self.world.scenario
-        is_decided, near = database == scenario.linearizable, scenario.within(audit.region)
-        if not is_decided and (database == scenario.cache or not near.is_healthy or not near.reads_overlap):
+        is_linearizable, near = database == scenario.linearizable, scenario.within(audit.region)
+        if not is_linearizable and (database == scenario.cache or not near.is_healthy or not near.reads_overlap):
             return
         for entry in self._entries[database]:
             seen = [entry.number in found[book] for book in entry.books if book != NOTE]
-            if any(seen) != all(seen) and (is_decided or entry.request.region == audit.region):
+            if any(seen) != all(seen) and (is_linearizable or entry.request.region == audit.region):
                 yield f"a transaction saw a part of entry {entry.number!r}: {audit} after {entry.request}"

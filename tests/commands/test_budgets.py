@@ -20,7 +20,7 @@ from respkv.keyspace import limits
 from respkv.leader import executor
 from respkv.node import turns
 from respkv.node.clients import schedule, session
-from respkv.scripting.machine import sha1_of
+from respkv.scripting.interpreter import sha1_of
 from tests.support.harness import Connection, World, count_replies
 from tests.support.replies import decoded
 

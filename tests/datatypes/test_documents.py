@@ -17,7 +17,7 @@ from respkv.copying.tally import Tally
 from respkv.datatypes import collection, packed
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.dumps import restored
-from respkv.datatypes.folding import Survey, fold, totals_count
+from respkv.datatypes.folding import FoldBasis, fold, totals_count
 from respkv.datatypes.json import orphans, texts
 from respkv.datatypes.json.cells import BODY, CONTENTS, DOCUMENT, LINK, ROOT, TOTALS, body_value, link_value, mask_name
 from respkv.datatypes.json.documents import Document
@@ -407,9 +407,9 @@ def test_a_fold_changes_no_number() -> None:
     opened, stamp = open_record(peers[0].whole()[1]), peers[0].clock.next() + 10
     (place,) = [(CONTENTS, name) for name, cell in opened.parts[CONTENTS].cells.items() if isinstance(cell, list)]
     # Only the result of a total says that the number is a double, so one of those has to stay.
-    assert fold(opened, [place], Survey(stamp, frozenset(), stamp, [opened.context]), after=0) is None
+    assert fold(opened, [place], FoldBasis(stamp, frozenset(), stamp, [opened.context]), after=0) is None
     living = frozenset([peers[-1].db.local_actor.actor])
-    delta = fold(opened, [place], Survey(stamp, living, stamp, [opened.context]), after=0)
+    delta = fold(opened, [place], FoldBasis(stamp, living, stamp, [opened.context]), after=0)
     assert delta is not None
     assert is_well_formed(delta.pack())
     peers[0].receive((b"k", delta.pack()))

@@ -12,7 +12,7 @@ from respkv.datatypes import comparison
 from respkv.datatypes.collection import Collection, merge, open_record
 from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.causal_context import STAMP_MAX, CausalContext
-from respkv.datatypes.folding import TOTALS_MAX, FoldCandidates, Survey, floor_for, fold
+from respkv.datatypes.folding import TOTALS_MAX, FoldBasis, FoldCandidates, floor_for, fold
 from respkv.datatypes.validity import is_well_formed
 from respkv.versions.records import HASH, SORTED_SET, stamped
 from tests.datatypes.twins import KINDS, NAME, Twins, actor, counted, increment, numbers, removal, repairs
@@ -24,8 +24,8 @@ SEEDS = 50
 def folded(
     collection: Collection, kind: int = HASH, *, stamp: int, living: int = 0, replica: CausalContext | None = None
 ) -> bytes:
-    survey = Survey(stamp, frozenset([actor(living)]), STAMP_MAX, [replica or collection.context])
-    delta = fold(collection, [(kind, NAME)], survey, after=stamp - 1)
+    basis = FoldBasis(stamp, frozenset([actor(living)]), STAMP_MAX, [replica or collection.context])
+    delta = fold(collection, [(kind, NAME)], basis, after=stamp - 1)
     return b"" if delta is None else delta.pack()
 
 

@@ -27,7 +27,7 @@ from respkv.datatypes.elements.cells import Cell, entries_of
 from respkv.datatypes.elements.numbers import DECIMALS
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
-from respkv.datatypes.folding import Survey, fold, totals_count
+from respkv.datatypes.folding import FoldBasis, fold, totals_count
 from respkv.datatypes.kinds.base import HiddenKind, Kind, PartKind, Pieces
 from respkv.datatypes.kinds.table import KINDS, Kinds
 from respkv.datatypes.rdb import files
@@ -391,7 +391,7 @@ def test_the_totals_of_dead_leaders_are_folded(name: str) -> None:
         exchange(*peers)
     collection, code, stamp = open_record(peers[0].whole()[1]), kind_named(name).code, peers[0].clock.next()
     place = code, next(iter(collection.parts[code].cells))
-    delta = fold(collection, [place], Survey(stamp, frozenset(), stamp, [collection.context]), after=0)
+    delta = fold(collection, [place], FoldBasis(stamp, frozenset(), stamp, [collection.context]), after=0)
     assert delta is not None
     assert is_well_formed(delta.pack())
     peers[0].receive((b"k", delta.pack()))

@@ -12,7 +12,7 @@ from respkv.datatypes.collection import merge, open_record
 from respkv.datatypes.elements import receipts, sections
 from respkv.datatypes.elements.causal_context import context_of
 from respkv.datatypes.elements.receipts import RECEIPTS
-from respkv.datatypes.folding import Survey, fold
+from respkv.datatypes.folding import FoldBasis, fold
 from respkv.datatypes.validity import is_well_formed
 from respkv.keyspace import resets
 from respkv.storage.freeze import SECTIONS_PARTITION
@@ -141,8 +141,8 @@ class Play:
         collection = open_record(peer.whole()[1])
         places = [(kind, name) for kind, part in collection.parts.items() for name in part.cells]
         living = frozenset(each.db.local_actor.actor for each in self.peers)
-        survey = Survey(stamp, living, stamp - 1, [context_of(each.whole()[1]) for each in self.peers])
-        if (delta := fold(collection, places, survey, after=stamp - 1)) is not None:
+        basis = FoldBasis(stamp, living, stamp - 1, [context_of(each.whole()[1]) for each in self.peers])
+        if (delta := fold(collection, places, basis, after=stamp - 1)) is not None:
             assert is_well_formed(delta.pack())
             self.folds_count += 1
             peer.sent.append((b"k", delta.pack()))

@@ -12,7 +12,7 @@ from respkv.datatypes.collection import Collection, merge, open_record, without_
 from respkv.datatypes.comparison import Comparison, Snapshot
 from respkv.datatypes.elements.causal_context import CausalContext, context_of
 from respkv.datatypes.elements.cells import AT_LEAST, AT_MOST
-from respkv.datatypes.folding import Survey, floor_for, fold
+from respkv.datatypes.folding import FoldBasis, floor_for, fold
 from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.datatypes.validity import is_well_formed
 from respkv.versions import records
@@ -197,11 +197,11 @@ class Twins:
         """
         for copy in list(self.copies):
             self.take(node, copy)
-        survey = Survey(
+        basis = FoldBasis(
             self.stamp, frozenset(map(actor, self.lives)), self.stamp - 4, [context_of(copy) for copy, _ in self.copies]
         )
         delta = fold(
-            open_record(self.copies[node][0]), [(self.kind, name) for name in self.names], survey, after=self.stamp - 1
+            open_record(self.copies[node][0]), [(self.kind, name) for name in self.names], basis, after=self.stamp - 1
         )
         if delta is not None:
             self.folds_count += 1

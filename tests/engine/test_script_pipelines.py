@@ -10,7 +10,7 @@ from respkv.engine.table import INTERNAL
 from respkv.errors import NoScriptError
 from respkv.leader.internal_names import SCRIPTS, SCRIPTS_READING
 from respkv.resp.writer import array
-from respkv.scripting.machine import sha1_of
+from respkv.scripting.interpreter import sha1_of
 from tests.support.database_clients import connect
 from tests.support.harness import Connection, World, split_replies
 from tests.support.replies import decoded

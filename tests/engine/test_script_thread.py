@@ -8,7 +8,7 @@ import pytest
 
 from respkv.leader.script_cache import ABANDONED_S, LOG_LINE_BYTES_MAX, LOG_LINES_MAX
 from respkv.node import turns
-from respkv.scripting.machine import sha1_of
+from respkv.scripting.interpreter import sha1_of
 from tests.support.harness import Connection, World
 from tests.support.replies import decoded
 from tests.support.slow_scripts import ENDLESS, with_slow_scripts

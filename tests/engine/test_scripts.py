@@ -11,7 +11,7 @@ from respkv.commands.scripting.scripts import eval_
 from respkv.engine.plans import script
 from respkv.engine.plans.script_thread import THREADS_MAX
 from respkv.resp.writer import NULL_2
-from respkv.scripting.machine import sha1_of
+from respkv.scripting.interpreter import sha1_of
 from tests.support.harness import World, split_replies
 from tests.support.replies import decoded
 from tests.support.script import ask, play

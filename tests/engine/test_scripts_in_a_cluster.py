@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from respkv.scripting.machine import sha1_of
+from respkv.scripting.interpreter import sha1_of
 from respkv.simulation.clients import Reader
 from respkv.simulation.seeds import draw
 from respkv.simulation.verdict import play

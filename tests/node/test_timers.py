@@ -125,7 +125,7 @@ def test_a_node_does_not_pause_between_the_steps_of_background_work() -> None:
 
 
 class Alarm:
-    """A machine that notes when it runs, and how often it is asked."""
+    """A task that notes when it runs, and how often it is asked."""
 
     def __init__(self) -> None:
         self.due = math.inf
@@ -140,7 +140,7 @@ class Alarm:
 
 
 class BusyNode:
-    """A node that never waits, with one more machine."""
+    """A node that never waits, with one more task."""
 
     STEP_S = 0.0005
 
@@ -148,7 +148,7 @@ class BusyNode:
         self.alarm, self._world = Alarm(), World(1)
         self._ping = (turns.CLIENT_DATA, self._world.connect().client_id, packed("PING"))
         self.node, self.now = self._world.processes[0].node, self._world.now
-        self.node.machines += (self.alarm,)
+        self.node.tasks += (self.alarm,)
         self.node.awaited += (self.alarm,) * is_awaited
 
     def ask(self, line: str) -> None:
@@ -172,9 +172,7 @@ class BusyNode:
     ("is_awaited", "after_s", "late_s_max"),
     [(False, 0.0, ASK_ALL_S + LOOK_S), (True, 0.0, LOOK_S), (False, 1.5 * ASK_ALL_S, LOOK_S)],
 )
-def test_machines_run_in_time_while_the_node_never_waits(
-    *, is_awaited: bool, after_s: float, late_s_max: float
-) -> None:
+def test_tasks_run_in_time_while_the_node_never_waits(*, is_awaited: bool, after_s: float, late_s_max: float) -> None:
     busy = BusyNode(is_awaited=is_awaited)
     for trial in range(10):
         for _ in range(1 + 3 * trial):
@@ -182,7 +180,7 @@ def test_machines_run_in_time_while_the_node_never_waits(
         assert 0 <= busy.lateness_s(after_s=after_s) < late_s_max + 2 * busy.STEP_S
 
 
-def test_a_busy_node_seldom_asks_all_machines_unless_something_else_than_requests_arrives() -> None:
+def test_a_busy_node_seldom_asks_all_tasks_unless_something_else_than_requests_arrives() -> None:
     busy = BusyNode(is_awaited=False)
     for _ in range(round(10 * ASK_ALL_S / busy.STEP_S)):
         busy.turn()
@@ -196,11 +194,11 @@ def test_a_busy_node_seldom_asks_all_machines_unless_something_else_than_request
 
 
 @pytest.mark.slow
-def test_a_busy_node_with_an_index_asks_its_machine_at_each_look(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_busy_node_with_an_index_asks_its_task_at_each_look(monkeypatch: pytest.MonkeyPatch) -> None:
     busy = BusyNode(is_awaited=False)
     busy.ask("FT.CREATE idx SCHEMA title TEXT")
     assert busy.node.indexing.parts is not None
-    busy.node.machines = busy.node.machines[:-1]
+    busy.node.tasks = busy.node.tasks[:-1]
     monkeypatch.setattr(busy.node.indexing, "next_due", busy.alarm.next_due)
     monkeypatch.setattr(busy.node.indexing, "tick", busy.alarm.tick)
     for _ in range(10):

@@ -1,4 +1,4 @@
-"""A machine for tests, and the few commands that their scripts run."""
+"""An interpreter for tests, and the few commands that their scripts run."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 
 from respkv.errors import ClientError
 from respkv.resp.writer import OK, array, bulk, double, integer, mapping, null, set_of
-from respkv.scripting.machine import Caller, Machine
+from respkv.scripting.interpreter import Caller, Interpreter
 
 LOGGED: list[tuple[int, bytes]] = []
 MEMORY_BYTES = 64 * 1024 * 1024
@@ -14,8 +14,8 @@ KEYS = ["SET a b", "HSET h a 1", "SADD s a", "ZADD z 1.5 a"]
 """What the keys are that `answer` knows."""
 
 
-def new_machine() -> Machine:
-    return Machine(
+def new_interpreter() -> Interpreter:
+    return Interpreter(
         memory_bytes_max=MEMORY_BYTES, redis_version="7.0.15", log=lambda level, text: LOGGED.append((level, text))
     )
 
@@ -69,11 +69,16 @@ class Answers(Caller):
 
 
 def evaluate(
-    machine: Machine, script: bytes, keys: Sequence[bytes] = (), arguments: Sequence[bytes] = (), *, resp: int = 2
+    interpreter: Interpreter,
+    script: bytes,
+    keys: Sequence[bytes] = (),
+    arguments: Sequence[bytes] = (),
+    *,
+    resp: int = 2,
 ) -> bytes:
     """Compile and run a script."""
     try:
-        compiled = machine.compile(script)
+        compiled = interpreter.compile(script)
     except ClientError as error:
         return error.reply()
-    return machine.run(compiled, list(keys), list(arguments), Answers(), resp=resp)
+    return interpreter.run(compiled, list(keys), list(arguments), Answers(), resp=resp)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.scripting.commands import Answers, evaluate, new_machine
+from tests.scripting.commands import Answers, evaluate, new_interpreter
 from tests.support.stock import StockConnection, stock_server
 
 AGAIN = b"""
@@ -51,12 +51,12 @@ def text_of(rng: random.Random) -> bytes:
 @pytest.mark.slow
 @pytest.mark.stock("redis-8")
 def test_random_texts_get_the_replies_of_redis(tmp_path: Path) -> None:
-    rng, machine = random.Random(1), new_machine()
-    script = machine.compile(AGAIN)
+    rng, interpreter = random.Random(1), new_interpreter()
+    script = interpreter.compile(AGAIN)
     with stock_server(tmp_path, program="redis-8") as path, StockConnection(path) as theirs:
         for _ in range(3000):
             arguments = [text_of(rng), *rng.choices([b"on", b"off"], k=2), rng.choice([b"14", b"3"])]
-            ours = machine.run(script, [], arguments, Answers(), resp=2)
+            ours = interpreter.run(script, [], arguments, Answers(), resp=2)
             assert ours == theirs.ask([b"EVAL", AGAIN, b"0", *arguments]), arguments
 
 
@@ -75,13 +75,13 @@ def test_what_cjson_remembers_of_names_has_a_limit() -> None:
         for _ = 1, 12 do collectgarbage() end
         return collectgarbage('count') < 2000
     """
-    assert evaluate(new_machine(), script) == b":1\r\n"
+    assert evaluate(new_interpreter(), script) == b":1\r\n"
 
 
 def test_functions_and_scripts_have_their_own_settings() -> None:
-    machine = new_machine()
+    interpreter = new_interpreter()
     text = b"#!lua name=lib\nredis.register_function('f', function() return cjson.encode(1 / 3) end)"
-    (function,) = machine.load_library(text, Answers()).functions
-    evaluate(machine, b"cjson.encode_number_precision(2)")
-    assert evaluate(machine, b"return cjson.encode(1 / 3)") == b"$4\r\n0.33\r\n"
-    assert machine.run(function.script, [], [], Answers(), resp=2) == b"$16\r\n0.33333333333333\r\n"
+    (function,) = interpreter.load_library(text, Answers()).functions
+    evaluate(interpreter, b"cjson.encode_number_precision(2)")
+    assert evaluate(interpreter, b"return cjson.encode(1 / 3)") == b"$4\r\n0.33\r\n"
+    assert interpreter.run(function.script, [], [], Answers(), resp=2) == b"$16\r\n0.33333333333333\r\n"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.scripting.machine import Machine
-from tests.scripting.commands import evaluate, new_machine
+from respkv.scripting.interpreter import Interpreter
+from tests.scripting.commands import evaluate, new_interpreter
 
 MISSING = [
     "python",
@@ -78,17 +78,17 @@ ATTACKS = {
 
 
 @pytest.fixture(scope="module")
-def machine() -> Machine:
-    return new_machine()
+def interpreter() -> Interpreter:
+    return new_interpreter()
 
 
 @pytest.mark.parametrize("name", MISSING)
-def test_scripts_cannot_reach(machine: Machine, name: str) -> None:
-    assert b"nonexistent global variable" in evaluate(machine, f"return {name}".encode())
+def test_scripts_cannot_reach(interpreter: Interpreter, name: str) -> None:
+    assert b"nonexistent global variable" in evaluate(interpreter, f"return {name}".encode())
 
 
 @pytest.mark.parametrize("name", SHARED)
-def test_scripts_cannot_change(machine: Machine, name: str) -> None:
+def test_scripts_cannot_change(interpreter: Interpreter, name: str) -> None:
     for change in (
         "{}.x = 1",
         "rawset({}, 'x', 1)",
@@ -97,18 +97,18 @@ def test_scripts_cannot_change(machine: Machine, name: str) -> None:
         "getmetatable({}).x = 1",
         "{} = 1",
     ):
-        assert evaluate(machine, change.format(name).encode()).startswith(b"-ERR"), change
-    assert evaluate(machine, f"return {name}[1]".encode())[:1] in b"$-"
+        assert evaluate(interpreter, change.format(name).encode()).startswith(b"-ERR"), change
+    assert evaluate(interpreter, f"return {name}[1]".encode())[:1] in b"$-"
 
 
 @pytest.mark.parametrize("name", SHARED + METATABLES)
-def test_no_function_leads_to_the_fields_of_a_shared_table(machine: Machine, name: str) -> None:
+def test_no_function_leads_to_the_fields_of_a_shared_table(interpreter: Interpreter, name: str) -> None:
     """A script tries to empty the table, and all that iterating over it reveals. The next one finds it as it was."""
     prelude = f"local marked = cjson.new() marked.decode_array_with_array_mt(true) local shared = {name} "
     listing = (
         prelude + "local names = {} for key in pairs(shared) do names[#names + 1] = key end return {names, #shared}"
     )
-    before = evaluate(machine, listing.encode())
+    before = evaluate(interpreter, listing.encode())
     damage = """
         local step, state = pairs(shared)
         for _, target in ipairs({shared, state}) do
@@ -124,26 +124,26 @@ def test_no_function_leads_to_the_fields_of_a_shared_table(machine: Machine, nam
         end
         return 1
     """
-    assert evaluate(machine, (prelude + damage).encode()) == b":1\r\n"
-    assert evaluate(machine, listing.encode()) == before
+    assert evaluate(interpreter, (prelude + damage).encode()) == b":1\r\n"
+    assert evaluate(interpreter, listing.encode()) == before
     assert not before.startswith((b"-", b"*2\r\n*0"))
 
 
-def test_os_has_only_the_clock(machine: Machine) -> None:
+def test_os_has_only_the_clock(interpreter: Interpreter) -> None:
     script = b"local began = os.clock() repeat until os.clock() > began return {next(os), next(os, 'clock') == nil}"
-    assert evaluate(machine, script) == b"*2\r\n$5\r\nclock\r\n:1\r\n"
+    assert evaluate(interpreter, script) == b"*2\r\n$5\r\nclock\r\n:1\r\n"
 
 
 @pytest.mark.parametrize("name", ATTACKS)
-def test_attack_fails(machine: Machine, name: str) -> None:
+def test_attack_fails(interpreter: Interpreter, name: str) -> None:
     script, expected = ATTACKS[name]
-    assert evaluate(machine, script.encode()).startswith(expected)
-    assert evaluate(machine, b"return redis.call('ping')") == b"+PONG\r\n"
+    assert evaluate(interpreter, script.encode()).startswith(expected)
+    assert evaluate(interpreter, b"return redis.call('ping')") == b"+PONG\r\n"
 
 
-def test_libraries_hold_no_python_objects(machine: Machine) -> None:
+def test_libraries_hold_no_python_objects(interpreter: Interpreter) -> None:
     """Python objects are userdata with a text of their own. In a library, scripts could use their attributes."""
-    found = machine._lua.eval(
+    found = interpreter._lua.eval(
         b"""(function()
             local found = {}
             local function search(library, path)

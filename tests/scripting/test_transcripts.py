@@ -10,8 +10,8 @@ import pytest
 
 from respkv.errors import ClientError
 from respkv.resp.writer import bulk
-from respkv.scripting.machine import Machine, Script
-from tests.scripting.commands import KEYS, Answers, evaluate, new_machine
+from respkv.scripting.interpreter import Interpreter, Script
+from tests.scripting.commands import KEYS, Answers, evaluate, new_interpreter
 from tests.scripting.transcripts import entries, shown
 from tests.support.stock import StockConnection, stock_server
 
@@ -23,8 +23,8 @@ OTHER_WORDS = {"set_repl() requires two arguments": "set_repl() requires one arg
 
 
 @pytest.fixture(scope="module")
-def machine() -> Machine:
-    return new_machine()
+def interpreter() -> Interpreter:
+    return new_interpreter()
 
 
 @pytest.fixture(scope="module")
@@ -35,9 +35,9 @@ def stock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 @pytest.mark.parametrize("resp", [2, 3])
 @pytest.mark.parametrize("name", [*NAMES, "redis8"])
-def test_scripts_get_the_replies_of_redis(machine: Machine, name: str, resp: int) -> None:
+def test_scripts_get_the_replies_of_redis(interpreter: Interpreter, name: str, resp: int) -> None:
     replies = [
-        (script, shown(evaluate(machine, script, resp=resp)), expected[resp]) for script, expected in entries(name)
+        (script, shown(evaluate(interpreter, script, resp=resp)), expected[resp]) for script, expected in entries(name)
     ]
     assert [each for each in replies if each[1] != each[2]] == []
 
@@ -74,19 +74,19 @@ def play_library(text: bytes, load: Callable[[bytes], bytes], call: Callable[[st
     return " ".join(shown(reply) for reply in (loaded, *map(call, names)))
 
 
-def test_libraries_get_the_replies_of_redis(machine: Machine) -> None:
+def test_libraries_get_the_replies_of_redis(interpreter: Interpreter) -> None:
     functions: dict[str, Script] = {}
 
     def load(text: bytes) -> bytes:
         try:
-            library = machine.load_library(text, Answers())
+            library = interpreter.load_library(text, Answers())
         except ClientError as error:
             return error.reply()
         functions.update({function.script.name: function.script for function in library.functions})
         return bulk(library.name.encode())
 
     def call(name: str) -> bytes:
-        return machine.run(functions[name], [b"k"], [b"v"], Answers(), resp=2)
+        return interpreter.run(functions[name], [b"k"], [b"v"], Answers(), resp=2)
 
     replies = [(text, play_library(text, load, call), expected[2]) for text, expected in entries("libraries")]
     assert [each for each in replies if each[1] != each[2]] == []

@@ -9,7 +9,7 @@ from itertools import count
 from pathlib import Path
 
 from respkv.errors import ClientError
-from respkv.scripting.machine import Caller, Machine, Script
+from respkv.scripting.interpreter import Caller, Interpreter, Script
 from tools.native_calls.paths import CallPath, calling, fresh, raising
 
 _MEMORY_BYTES_MAX = 8 << 20
@@ -43,38 +43,40 @@ class _Broken(Caller):
         raise LookupError(words, resp)
 
 
-def _machine() -> Machine:
-    return Machine(memory_bytes_max=_MEMORY_BYTES_MAX, redis_version="8.4.0", log=lambda _level, _text: None)
+def _interpreter() -> Interpreter:
+    return Interpreter(memory_bytes_max=_MEMORY_BYTES_MAX, redis_version="8.4.0", log=lambda _level, _text: None)
 
 
 def lupa_paths(_: Path) -> Iterator[CallPath]:
-    machine, patient = _machine(), _Commands(time.monotonic, float("inf"))
+    interpreter, patient = _interpreter(), _Commands(time.monotonic, float("inf"))
     # Each collection halves Lua's table of strings only once.
-    collecting = machine.compile(b"for _ = 1, 16 do collectgarbage() end return 1")
+    collecting = interpreter.compile(b"for _ = 1, 16 do collectgarbage() end return 1")
 
     def collect() -> None:
-        assert machine.run(collecting, [], [], patient, resp=2) == b":1\r\n"
+        assert interpreter.run(collecting, [], [], patient, resp=2) == b":1\r\n"
 
-    return (path._replace(collect=collect) for path in _paths_of(machine, patient))
+    return (path._replace(collect=collect) for path in _paths_of(interpreter, patient))
 
 
-def _paths_of(machine: Machine, patient: Caller) -> Iterator[CallPath]:
+def _paths_of(interpreter: Interpreter, patient: Caller) -> Iterator[CallPath]:
     def run(script: Script, caller: Caller, beginning: bytes, argument: bytes) -> None:
-        reply = machine.run(script, [b"key"], [argument], caller, resp=2)
+        reply = interpreter.run(script, [b"key"], [argument], caller, resp=2)
         assert reply.startswith(beginning), reply
 
     for name, (text, beginning) in _SCRIPTS.items():
-        yield calling(name, run, machine.compile(text), patient, beginning, b"argument")
-    endless, impatient = machine.compile(b"while true do end"), _Commands(time.monotonic, 0)
+        yield calling(name, run, interpreter.compile(text), patient, beginning, b"argument")
+    endless, impatient = interpreter.compile(b"while true do end"), _Commands(time.monotonic, 0)
     yield calling("script, out of time", run, endless, impatient, b"-", b"argument")
-    getting, broken = machine.compile(b"return redis.call('GET', 'key')"), _Broken(time.monotonic, float("inf"))
+    getting, broken = interpreter.compile(b"return redis.call('GET', 'key')"), _Broken(time.monotonic, float("inf"))
     yield raising("script, exception of Python", LookupError, run, getting, broken, b"", b"argument")
-    yield calling("script, 1,500 arguments", partial(machine.run, resp=2), getting, [], [b"word"] * 1500, patient)
+    yield calling("script, 1,500 arguments", partial(interpreter.run, resp=2), getting, [], [b"word"] * 1500, patient)
     numbers = count()
-    yield calling("compile", lambda: machine.compile(b"return %d" % next(numbers)))
-    yield raising("compile, syntax error", ClientError, machine.compile, b"return return")
-    yield calling("load a library", machine.load_library, _LIBRARY, patient)
-    yield raising("load a library that fails", ClientError, machine.load_library, _LIBRARY + b" error('x')", patient)
-    function = machine.load_library(_LIBRARY, patient).functions[0].script
+    yield calling("compile", lambda: interpreter.compile(b"return %d" % next(numbers)))
+    yield raising("compile, syntax error", ClientError, interpreter.compile, b"return return")
+    yield calling("load a library", interpreter.load_library, _LIBRARY, patient)
+    yield raising(
+        "load a library that fails", ClientError, interpreter.load_library, _LIBRARY + b" error('x')", patient
+    )
+    function = interpreter.load_library(_LIBRARY, patient).functions[0].script
     yield calling("function", run, function, patient, b"$", b"argument")
-    yield calling("create and close an interpreter", lambda: _machine().close())
+    yield calling("create and close an interpreter", lambda: _interpreter().close())

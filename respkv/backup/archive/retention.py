@@ -47,7 +47,7 @@ class NodeClocks(NamedTuple):
     wall_s: float
 
 
-class _Survey:
+class _ChainTotals:
     """Totals from one pass over the pieces of a chain. Their memory does not grow with the number of pieces."""
 
     def __init__(self, storage: Storage, chain: str, index: ChainIndex) -> None:
@@ -81,11 +81,11 @@ class Retention:
 
     def delete_old(self, shipper: Shipper) -> None:
         """Shorten the node's current chain, and delete the chains that ended long ago."""
-        survey, _ = self._shorten_own(shipper, is_full=False)
+        totals, _ = self._shorten_own(shipper, is_full=False)
         if shipper.index.bases:
             # While this node cannot write to the storage, other nodes may be unable to as well. So the age of their
             # chains is measured against this node's newest piece.
-            now_s = min(survey.newest_s, self._clocks().wall_s)
+            now_s = min(totals.newest_s, self._clocks().wall_s)
             for chain in chains_of(self._storage, self._place.cluster):
                 if chain != shipper.chain:
                     self._delete_if_ended(chain, now_s=self._now_s() if self._is_own(chain) else now_s)
@@ -101,9 +101,9 @@ class Retention:
         ]
         indexes = {chain: index for chain in filter(self._is_own, chains) if (index := self._last_index_of(chain))}
         deleted_count = sum(self._shorten_ended(chain, index) for chain, index in indexes.items())
-        survey = None
+        totals = None
         if shipper:
-            survey, count = self._shorten_own(shipper, is_full=True)
+            totals, count = self._shorten_own(shipper, is_full=True)
             deleted_count, indexes[shipper.chain] = deleted_count + count, shipper.index
         with_bases = [chain for chain, index in indexes.items() if index.bases]
         newest = max(with_bases, key=lambda chain: indexes[chain].bases[-1].clocks, default=None)
@@ -112,16 +112,16 @@ class Retention:
         for chain in chains:
             if chain != newest and (chain in indexes or (members and chain.split("/")[1] not in members)):
                 deleted_count += self._delete_if_ended(chain, now_s=self._now_s())
-        if shipper and survey and not deleted_count:
-            self._end_if_stuck(shipper, survey)
+        if shipper and totals and not deleted_count:
+            self._end_if_stuck(shipper, totals)
 
     def _is_own(self, chain: str) -> bool:
         return chain.split("/")[1] == self._place.node
 
-    def _survey(self, chain: str, index: ChainIndex) -> _Survey:
-        survey = _Survey(self._storage, chain, index)
-        self._storage_ahead_s = max(self._storage_ahead_s, survey.newest_s - self._clocks().monotonic_s)
-        return survey
+    def _totals_of(self, chain: str, index: ChainIndex) -> _ChainTotals:
+        totals = _ChainTotals(self._storage, chain, index)
+        self._storage_ahead_s = max(self._storage_ahead_s, totals.newest_s - self._clocks().monotonic_s)
+        return totals
 
     def _now_s(self) -> float:
         """Return the present time by the storage's clock or the node's, whichever is earlier.
@@ -134,17 +134,17 @@ class Retention:
     def _is_old(self, time_s: float) -> bool:
         return time_s <= self._now_s() - self._retention_s
 
-    def _shorten_own(self, shipper: Shipper, *, is_full: bool) -> tuple[_Survey, int]:
-        """Shorten the shipper's chain. Returns its survey, and how many objects were deleted.
+    def _shorten_own(self, shipper: Shipper, *, is_full: bool) -> tuple[_ChainTotals, int]:
+        """Shorten the shipper's chain. Returns its totals, and how many objects were deleted.
 
         Recent chunks of an unfinished base are kept for the next try, unless `is_full`.
         """
         chain, before = shipper.chain, shipper.index
-        survey = self._survey(chain, before)
-        if is_full and survey.end and survey.oldest_s[-1] == math.inf:
+        totals = self._totals_of(chain, before)
+        if is_full and totals.end and totals.oldest_s[-1] == math.inf:
             # The storage has refused every piece after the newest base. That base is as old as the piece before it.
-            survey.oldest_s[-1] = survey.newest_s
-        if (first := self._first_base(before, survey)) and first is not before.bases[0]:
+            totals.oldest_s[-1] = totals.newest_s
+        if (first := self._first_base(before, totals)) and first is not before.bases[0]:
             shipper.shorten_index(partial(_beginning_with, first))
         if is_refused := shipper.index.bases != before.bases:
             with suppress(StorageAwayError):
@@ -159,18 +159,18 @@ class Retention:
             shipper.unnamed_chunks.discard(chunk.name)
             return True
 
-        count = self._delete_before(chain, first, survey) + self._delete_chunks(chain, is_unneeded)
+        count = self._delete_before(chain, first, totals) + self._delete_chunks(chain, is_unneeded)
         if is_full and first is None:
             # No restore can use the log before the first base, and that log takes the room which the base needs.
             count += self._delete(f"{chain}/{LOG}/{each.name}" for _, each in _pieces(self._storage, chain))
         if is_refused:
             shipper.change_index(lambda index: index)
-        return survey, count
+        return totals, count
 
     def _shorten_ended(self, chain: str, index: ChainIndex) -> int:
         """Shorten an earlier chain of this node, and return how many objects were deleted."""
-        survey = self._survey(chain, index)
-        first = self._first_base(index, survey)
+        totals = self._totals_of(chain, index)
+        first = self._first_base(index, totals)
         if first is None:
             return 0
         shorter, name = _beginning_with(first, index), f"{chain}/{INDEX}"
@@ -179,22 +179,22 @@ class Retention:
                 self._storage.put(name, layout.pack(shorter))
                 is_refused = False
         unneeded = _chunks_of(index) - _chunks_of(shorter)
-        count = self._delete_before(chain, first, survey)
+        count = self._delete_before(chain, first, totals)
         count += self._delete_chunks(chain, lambda chunk: chunk.name in unneeded)
-        if not count and self._is_tail_in_the_way(chain, index, survey):
+        if not count and self._is_tail_in_the_way(chain, index, totals):
             count = self._delete_tail(chain, index)
         if is_refused:
             self._storage.put(name, layout.pack(shorter))
         return count
 
-    def _first_base(self, index: ChainIndex, survey: _Survey) -> Base | None:
+    def _first_base(self, index: ChainIndex, totals: _ChainTotals) -> Base | None:
         """Return the oldest base to keep: the one that restores the first second of the retention period."""
-        old = [base for base, time_s in zip(index.bases, survey.oldest_s[1:], strict=True) if self._is_old(time_s)]
+        old = [base for base, time_s in zip(index.bases, totals.oldest_s[1:], strict=True) if self._is_old(time_s)]
         return [None, *index.bases[:1], *old][-1]
 
-    def _delete_before(self, chain: str, first: Base | None, survey: _Survey) -> int:
+    def _delete_before(self, chain: str, first: Base | None, totals: _ChainTotals) -> int:
         """Delete the pieces before the base `first`. If the chain has no base, delete its expired pieces."""
-        if first and survey.first_end >= first.position:
+        if first and totals.first_end >= first.position:
             return 0
         # The piece that ends exactly at the base is kept: its name tells how far the base's copy of the log reaches.
         return self._delete(
@@ -207,27 +207,27 @@ class Retention:
         chunks = (each for each in self._storage.names(f"{chain}/{BASE}") if DIGEST.fullmatch(each.name))
         return self._delete(f"{chain}/{BASE}/{each.name}" for each in chunks if is_unneeded(each))
 
-    def _end_if_stuck(self, shipper: Shipper, survey: _Survey) -> None:
+    def _end_if_stuck(self, shipper: Shipper, totals: _ChainTotals) -> None:
         """Give up the chain if a full storage has deadlocked it.
 
         A new base needs the waiting log to be shipped, and that log needs room which only a new base would free.
         """
         with shipper.paused():
-            if survey.end >= shipper.progress.position and self._is_tail_in_the_way(
-                shipper.chain, shipper.index, survey
+            if totals.end >= shipper.progress.position and self._is_tail_in_the_way(
+                shipper.chain, shipper.index, totals
             ):
                 give_up_chain(shipper.directory)
                 with suppress(StorageAwayError):
                     self._delete_tail(shipper.chain, shipper.index)
                 raise DamageError("the storage has been full for longer than archive-retention")
 
-    def _is_tail_in_the_way(self, chain: str, index: ChainIndex, survey: _Survey) -> bool:
+    def _is_tail_in_the_way(self, chain: str, index: ChainIndex, totals: _ChainTotals) -> bool:
         """Return whether all pieces after the newest base have expired, and take at least as much room as that base."""
-        if not index.bases or not self._is_old(survey.newest_s) or self._has_later_piece(chain, survey.end):
+        if not index.bases or not self._is_old(totals.newest_s) or self._has_later_piece(chain, totals.end):
             return False
         needed = index.bases[-1].chunks()
         sizes = {each.name: each.size_bytes for each in self._storage.names(f"{chain}/{BASE}") if each.name in needed}
-        return len(sizes) == len(needed) and survey.tail_bytes >= sum(sizes.values())
+        return len(sizes) == len(needed) and totals.tail_bytes >= sum(sizes.values())
 
     def _delete_tail(self, chain: str, index: ChainIndex) -> int:
         position = index.bases[-1].position

@@ -25,7 +25,7 @@ from respkv.leader.host import scripts_in
 from respkv.leader.script_cache import RUNNING
 from respkv.resp.glob import matches
 from respkv.resp.writer import OK, bulk, encode, status_set
-from respkv.scripting.machine import Function, Library, sha1_of
+from respkv.scripting.interpreter import Function, Library, sha1_of
 from respkv.scripting.shebang import FLAGS, library_name
 from respkv.transport.steps import Step, Steps
 

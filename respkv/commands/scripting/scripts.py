@@ -20,7 +20,7 @@ from respkv.leader.host import scripts_in
 from respkv.leader.script_cache import KILL, OTHERS
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, ONE, ZERO, array, bulk, integer
-from respkv.scripting.machine import Script, sha1_of
+from respkv.scripting.interpreter import Script, sha1_of
 from respkv.transport.steps import Steps
 
 SHA1_DIGITS: Final = 40

@@ -12,7 +12,7 @@ from respkv.commands.cluster.members import change_progress, yes_or_no
 from respkv.commands.legacy import fields as legacy
 from respkv.config.link_policy import policy_of
 from respkv.config.shared_config import marked_nodes
-from respkv.databases import DATABASES
+from respkv.databases import DATABASES, is_shard
 from respkv.engine.context import Context
 from respkv.errors import WRITE_REFUSALS
 
@@ -141,9 +141,9 @@ def _quorum(context: Context) -> Fields:
         "speculative_reads": statistics.speculative_reads_total,
         "speculative_writes": statistics.speculative_writes_total,
         "speculation_allowed": yes_or_no(context.coordinator.deadlines.speculation_allowed),
-        "linearizable_led": ",".join(str(group) for group in leaderships.led() if group < DATABASES),
+        "linearizable_led": ",".join(str(group) for group in leaderships.led() if not is_shard(group)),
         "shards": context.cluster.ring.shards,
-        "shards_led": ",".join(str(group - DATABASES) for group in leaderships.led() if group >= DATABASES),
+        "shards_led": ",".join(str(group - DATABASES) for group in leaderships.led() if is_shard(group)),
         "linearizable_takeovers": leaderships.takeovers_total,
         "linearizable_proposals": leaderships.proposals_total,
         "linearizable_failed_rounds": leaderships.failed_rounds_total,

@@ -63,7 +63,7 @@ from respkv.leader.script_cache import FIXED_S_MAX, ScriptNode, Scripts
 from respkv.resp.budget import PART_BYTES
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_ARRAY_2, bulk
-from respkv.scripting.machine import NO_MEMORY, Caller, Script
+from respkv.scripting.interpreter import NO_MEMORY, Caller, Script
 from respkv.transport.bounds import bytes_in
 from respkv.transport.steps import Lead, Pause, Steps
 from respkv.versions.records import STRING
@@ -195,7 +195,7 @@ def why_not_copied(db: Keyspace, keys: list[bytes]) -> str:
     """Return the end of a sentence if the keys of a long script are too large to be copied, or nothing."""
     elements = scripts_in(db).node.elements
     large = [db.collection(key) for key in set(keys) if elements.is_divided(key)]
-    if db.rules.is_decided:
+    if db.rules.is_linearizable:
         # Its bitmaps count as plain strings (see `Keyspace.fits_whole`).
         large = [each for each in large if each.kind() != STRING]
     size = sum([each.packed_bytes() for each in large])
@@ -253,7 +253,7 @@ class ScriptRun(Caller):
         """Return the reply of a script. Raises NotReadyError if it has to run again."""
         resp = self._db.resp
         try:
-            reply = self._scripts.machine.run(script, [shown(key) for key in declared], arguments, self, resp=resp)
+            reply = self._scripts.interpreter.run(script, [shown(key) for key in declared], arguments, self, resp=resp)
             if self._is_midway and reply.startswith(_UNDOING):
                 error = error_from(reply)
                 self.refuse(RefusalError(str(error), code=error.code))
@@ -442,7 +442,7 @@ class ScriptRun(Caller):
             raise ScriptEndedError(f"the names of its keys take more than {WRITTEN_BYTES_MAX >> 20} MiB")
         is_cold = not db.has_loaded([key])
         is_current = key in db.known
-        if is_current and db.rules.is_decided:
+        if is_current and db.rules.is_linearizable:
             is_blocked = is_cold or key in reservations_in(db).reserved
             is_current = not (is_blocked or db.has_expired(key) or hashes.has_expired_fields(db, key))
         if (db.asked is not None or is_cold) and not is_current:

@@ -50,7 +50,7 @@ from respkv.leader.key_names import ListedNames
 from respkv.leader.script_cache import ABANDONED_S, ScriptThread, shown_name
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_2
-from respkv.scripting.machine import sha1_of
+from respkv.scripting.interpreter import sha1_of
 from respkv.storage.section_rows import refers_to_rows, sections_count
 from respkv.transport.steps import Lead, Step, Steps
 from respkv.transport.turn import Turn

@@ -30,7 +30,7 @@ from respkv.ids import NodeId
 from respkv.leader.executor import Executor
 from respkv.leader.takeovers import Takeovers
 from respkv.repair.hints.handoff import Handoff
-from respkv.repair.hints.hint_survey import HintSurvey
+from respkv.repair.hints.holders import HintHolders
 from respkv.storage.hints import HintBook
 from respkv.transport import frames
 
@@ -70,7 +70,7 @@ class Topology:
         self._membership = membership
         self._cluster = cluster
         self._live = live
-        self.survey = HintSurvey(
+        self.hint_holders = HintHolders(
             me=cluster.me, turn=turn, operations=operations, hints=hints, on_change=self.plan_recompute
         )
         self._waits = executor.waits
@@ -315,7 +315,7 @@ class Topology:
             usable=usable,
             rebuilding=frozenset(rebuilding),
             forgotten=self._forgotten(usable) | (marked_nodes(self._cluster.config) - usable),
-            hint_holders={owner: holders - outdated for owner, holders in self.survey.holders.items()},
+            hint_holders={owner: holders - outdated for owner, holders in self.hint_holders.holders.items()},
             suspects=suspects,
             refusing=frozenset(node for node in usable if membership.application_value(node, published.REFUSES)),
             abstaining=self._abstaining,
@@ -367,7 +367,7 @@ class Topology:
         news = usable.intersection([node for node, _ in changed] + [node for node, _, _ in ranks ^ self._ranks])
         self._refusing, self._abstaining, self._ranks = refusing, abstaining, ranks
         self._rebuilding = self._rebuilding_among(usable)
-        self.survey.see(cluster.ring.members_in(cluster.region), self._live.near())
+        self.hint_holders.see(cluster.ring.members_in(cluster.region), self._live.near())
         view, set_aside = self._view(usable), self._set_aside(usable)
         distrusted = self._distrusted()
         # A hint delivers the whole copy of its key, including what is old.

@@ -37,7 +37,7 @@ from respkv.coordinator.rpc import is_error
 from respkv.datatypes.collection import Collection, identity_of
 from respkv.datatypes.elements.causal_context import FOLDER, context_of
 from respkv.datatypes.elements.receipts import RECEIPTS
-from respkv.datatypes.folding import FoldCandidates, Place, Survey, floor_for, fold, totals_count, unused_receipts
+from respkv.datatypes.folding import FoldBasis, FoldCandidates, Place, floor_for, fold, totals_count, unused_receipts
 from respkv.datatypes.kinds.table import numbers_of
 from respkv.errors import PeerProtocolError
 from respkv.ids import ACTOR_BYTES, NodeId
@@ -92,7 +92,7 @@ class Shortening:
         self._members = members
         self._ripe_age_ms = ripe_age_ms
         self._due = 0.0
-        self._surveyed: frozenset[bytes] = frozenset()
+        self._folding: frozenset[bytes] = frozenset()
         """The keys for which this node has asked the members, until their folds are written."""
         self._is_switching = False
         """Whether a fold of this pass waits for a switch of the format that can succeed."""
@@ -125,12 +125,12 @@ class Shortening:
                 for key, places in step.items()
                 if table.first_live[local.store.partition(key)] == local.me or (places and places[0][0] == RECEIPTS)
             }
-            assert not self._surveyed  # Rule 5: a second pass would release the keys of the first.
-            self._surveyed = frozenset(led)
+            assert not self._folding  # Rule 5: a second pass would release the keys of the first.
+            self._folding = frozenset(led)
             try:
                 is_done = yield from self._shorten(led, table, folded)
             finally:
-                self._surveyed = frozenset()
+                self._folding = frozenset()
             if not is_done:
                 break
             yield from local.background.step()
@@ -193,16 +193,14 @@ class Shortening:
         self._send_changes()
         living = frozenset(seen.actor for seen in answers.values())
         ripe = self._ripe_stamp(age_ms)
-        surveys: dict[bytes, Survey] = {}
+        bases: dict[bytes, FoldBasis] = {}
         for index, key in enumerate(keys):
             if self._has_seen(key, [seen.contexts[index] for seen in answers.values()]):
                 stored = table.whole.placements[local.store.partition(key)].stored
                 replicas = [answers[node] for node in stored if node in answers]
-                surveys[key] = Survey(stamp, living, ripe, [context_of(seen.contexts[index]) for seen in replicas])
-        self._raise_floors(list(surveys), ripe)
-        pairs = [
-            (key, delta) for key, survey in surveys.items() if (delta := self._fold(key, places[key], survey, folded))
-        ]
+                bases[key] = FoldBasis(stamp, living, ripe, [context_of(seen.contexts[index]) for seen in replicas])
+        self._raise_floors(list(bases), ripe)
+        pairs = [(key, delta) for key, basis in bases.items() if (delta := self._fold(key, places[key], basis, folded))]
         if pairs:
             yield Write(pairs)
         return True
@@ -220,22 +218,22 @@ class Shortening:
         mine = context_of(record)
         return all(other is not None and context_of(other).is_within(mine) for other in others)
 
-    def _fold(self, key: bytes, places: list[Place], survey: Survey, folded: dict[bytes, int]) -> bytes:
+    def _fold(self, key: bytes, places: list[Place], basis: FoldBasis, folded: dict[bytes, int]) -> bytes:
         """Return the delta, or nothing. `folded` has the stamp of the last fold of each key in this pass."""
-        assert key in self._surveyed  # Rule 5.
+        assert key in self._folding  # Rule 5.
         store, upgrades = self._local.store, self._local.upgrades
         collection = store.open(store.partition(key), key)
         if not upgrades.has(formats.FOLDS):
             places = [place for place in places if totals_count(collection, place) > TOTALS_BEFORE_SWITCH_MAX]
         # The folds of a pass share an interval in the context, unless another node has made one between them.
         is_next = key in folded and collection.context.intervals.get(FOLDER, [0])[-1] == folded[key]
-        delta = fold(collection, places, survey, after=folded[key] if is_next else survey.stamp - 1)
+        delta = fold(collection, places, basis, after=folded[key] if is_next else basis.stamp - 1)
         if delta is None:
             return b""
         if not upgrades.want(formats.FOLDS):
             self._is_switching = not upgrades.obstacle(formats.FOLDS)
             return b""
-        folded[key] = survey.stamp
+        folded[key] = basis.stamp
         for kind, part in delta.parts.items():
             for name, cell in part.cells.items():
                 if numbers_of(kind).replaced_by(cell[1][0]):
@@ -264,7 +262,7 @@ class Shortening:
         local = self._local
 
         def answer() -> None:
-            taken = frozenset() if request.source == local.me else self._surveyed
+            taken = frozenset() if request.source == local.me else self._folding
             contexts = [
                 None if key in taken or local.hints.is_held(key) else _context_only(local.store.get(key))
                 for key in keys

@@ -45,7 +45,7 @@ from respkv.transport.rpc_methods import RpcMethod
 from respkv.transport.steps import Pause, Step
 
 Answer = TypeVar("Answer")
-Shares = dict[NodeId, bytes]
+Assignments = dict[NodeId, bytes]
 """For each node, the partitions to ask it for, packed by `pack_partitions`."""
 PATIENCE_TIMEOUTS: Final = 4
 """How long a query keeps retrying, in units of `request-timeout`."""
@@ -56,7 +56,7 @@ PLANS_MAX: Final = 64
 
 def choose(
     table: RouteTable, partitions: Collection[int], *, behind: Collection[NodeId], refused: Sequence[NodeId]
-) -> Shares:
+) -> Assignments:
     """Choose a replica for each partition.
 
     The nodes in `refused` are the last choice. Among them, the one that refused earliest is preferred.
@@ -77,7 +77,7 @@ def choose(
         if (node := best[key]) is None:
             raise NoQuorumError("no replica of some partitions is up; the answer would be incomplete")
         chosen.setdefault(node, []).append(partition)
-    return {node: pack_partitions(share) for node, share in chosen.items()}
+    return {node: pack_partitions(assignment) for node, assignment in chosen.items()}
 
 
 class Coverage:
@@ -87,7 +87,7 @@ class Coverage:
         self._local = local
         self._catalog = catalog
         self._table: RouteTable | None = None
-        self._plans: dict[tuple[range, frozenset[NodeId]], Shares] = {}
+        self._plans: dict[tuple[range, frozenset[NodeId]], Assignments] = {}
         """A cache of the choices for the first round, valid for `_table`."""
         self._stale_at = {False: -math.inf, True: -math.inf}
         """When a query last accepted stale answers: after waiting for hints (key False), or, in a
@@ -107,70 +107,72 @@ class Coverage:
         give_up_at, backoff = local.turn.now + PATIENCE_TIMEOUTS * timeout_s, Backoff(first_s=0.005, longest_s=0.1)
         answers: list[Answer] = []
         refused: dict[NodeId, ClientError] = {}
-        is_decided = question.database in local.cluster.ring.linearizable
-        shares = self._first_round(partitions, is_decided=is_decided)
-        waits = method is not STATUS and local.turn.now > self._stale_at[is_decided] + timeout_s
+        is_linearizable = question.database in local.cluster.ring.linearizable
+        assignments = self._first_round(partitions, is_linearizable=is_linearizable)
+        waits = method is not STATUS and local.turn.now > self._stale_at[is_linearizable] + timeout_s
         stale_from = local.turn.now + waits * HINTS_TIMEOUTS * timeout_s
         while True:
             epoch, stale = local.table.whole.epoch, refused if local.turn.now >= stale_from else ()
-            if method is not STATUS and any(node in stale and refused[node].code == BEHIND for node in shares):
-                self._stale_at[is_decided] = local.turn.now
+            if method is not STATUS and any(node in stale and refused[node].code == BEHIND for node in assignments):
+                self._stale_at[is_linearizable] = local.turn.now
             questions = {
-                node: replace(question, epoch=epoch, partitions=share, takes_stale=node in stale)
-                for node, share in shares.items()
+                node: replace(question, epoch=epoch, partitions=assignment, takes_stale=node in stale)
+                for node, assignment in assignments.items()
             }
             missing: set[int] = set()
             for node, answer in (yield method.to_each(questions, timeout_s=(QUERY_TIMEOUTS + 1) * timeout_s)).items():
                 if answer is not None and not is_error(answer):
                     answers.append(answer)
                     continue
-                missing |= unpack_partitions(shares[node])
+                missing |= unpack_partitions(assignments[node])
                 refused.pop(node, None)
                 refused[node] = _why(node, answer)
             if not missing:
                 return answers
-            shares = self._next_round(missing, refused, is_decided=is_decided)
-            again = [refused[node] for node in shares if node in refused]
+            assignments = self._next_round(missing, refused, is_linearizable=is_linearizable)
+            again = [refused[node] for node in assignments if node in refused]
             failures = [error for error in again if error.code != BEHIND]
             if failures and (local.turn.now >= give_up_at or _is_final(failures[0])):
                 raise failures[0]
             if failures or (again and local.turn.now < stale_from):
                 yield Pause(local.turn.now + backoff.failed())
-                shares = self._next_round(missing, refused, is_decided=is_decided)
+                assignments = self._next_round(missing, refused, is_linearizable=is_linearizable)
             self._catalog.check_unchanged(question)
 
-    def _behind(self, *, is_decided: bool) -> frozenset[NodeId]:
-        return frozenset() if is_decided else self._local.live.behind()
+    def _behind(self, *, is_linearizable: bool) -> frozenset[NodeId]:
+        return frozenset() if is_linearizable else self._local.live.behind()
 
-    def _next_round(self, missing: set[int], refused: dict[NodeId, ClientError], *, is_decided: bool) -> Shares:
+    def _next_round(
+        self, missing: set[int], refused: dict[NodeId, ClientError], *, is_linearizable: bool
+    ) -> Assignments:
         """Choose the replicas for the missing partitions.
 
         In a linearizable database, a node that refused with NOQUORUM keeps its priority. That error means that it has a
         different ring or definition, which lasts only for a moment.
         """
-        last = [node for node, error in refused.items() if not (is_decided and error.code == NoQuorumError.code)]
-        table, behind = self._local.table, self._behind(is_decided=is_decided)
+        last = [node for node, error in refused.items() if not (is_linearizable and error.code == NoQuorumError.code)]
+        table, behind = self._local.table, self._behind(is_linearizable=is_linearizable)
         outdated = [node for node, error in refused.items() if isinstance(error, OutdatedError)]
-        if is_decided and outdated:
+        if is_linearizable and outdated:
             raise refused[outdated[0]]
         last.sort(key=outdated.__contains__)
-        shares = choose(table, sorted(missing), behind=behind, refused=last)
+        assignments = choose(table, sorted(missing), behind=behind, refused=last)
         for node in outdated:
-            if node in shares:
+            if node in assignments:
                 raise refused[node]
-        if is_decided and all(node in refused and refused[node].code == BEHIND for node in shares):
+        if is_linearizable and all(node in refused and refused[node].code == BEHIND for node in assignments):
             last = [node for node in last if refused[node].code != BEHIND]
-            shares = choose(table, sorted(missing), behind=behind, refused=last)
-        return shares
+            assignments = choose(table, sorted(missing), behind=behind, refused=last)
+        return assignments
 
-    def _first_round(self, partitions: range, *, is_decided: bool) -> Shares:
-        table, behind = self._local.table, self._behind(is_decided=is_decided)
+    def _first_round(self, partitions: range, *, is_linearizable: bool) -> Assignments:
+        table, behind = self._local.table, self._behind(is_linearizable=is_linearizable)
         if table is not self._table or len(self._plans) >= PLANS_MAX:
             self._table, self._plans = table, {}
-        shares = self._plans.get((partitions, behind))
-        if shares is None:
-            shares = self._plans[partitions, behind] = choose(table, partitions, behind=behind, refused=())
-        return shares
+        assignments = self._plans.get((partitions, behind))
+        if assignments is None:
+            assignments = self._plans[partitions, behind] = choose(table, partitions, behind=behind, refused=())
+        return assignments
 
 
 def _why(node: NodeId, answer: bytes | None) -> ClientError:

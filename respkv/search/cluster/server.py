@@ -27,7 +27,7 @@ from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.rpc import is_error
 from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, as_text
 from respkv.ids import NodeId
-from respkv.repair.hints.hint_survey import HINTS_HELD
+from respkv.repair.hints.holders import HINTS_HELD
 from respkv.search.cluster.indexes import Indexes
 from respkv.search.cluster.local_index import LocalIndex
 from respkv.search.cluster.questions import (
@@ -53,8 +53,8 @@ from respkv.transport.turn import Turn
 
 STEADY_TIMEOUTS: Final = 5
 """How long rule 3 holds after the routes have changed, in units of `request-timeout`."""
-SHARES_MAX: Final = 64
-Share = tuple[frozenset[int], bool]
+ASSIGNMENTS_MAX: Final = 64
+Assignment = tuple[frozenset[int], bool]
 """Partitions, and whether this node leads all of them."""
 
 
@@ -77,8 +77,8 @@ class IndexServer:
         self._slices = slices
         self._has_unsent_changes = has_unsent_changes
         self._table: RouteTable | None = None
-        self._shares: dict[bytes, Share] = {}
-        """A cache of the shares that `_check_share` has accepted, valid for `_table`."""
+        self._assignments: dict[bytes, Assignment] = {}
+        """A cache of the assignments that `_check_assignment` has accepted, valid for `_table`."""
         self._changed_at = -math.inf
         self._started_at = started_at
         self._met: set[NodeId] = {local.me}
@@ -111,13 +111,13 @@ class IndexServer:
     def answer(self, name: str, question: Question) -> Steps:
         """Return the answer to one of the RPCs in `questions`."""
         give_up_at = self._turn.now + QUERY_TIMEOUTS * self._local.coordinator.request_timeout_s
-        partitions, is_led = self._check_share(question)
+        partitions, is_led = self._check_assignment(question)
         former = self._indexes.stand_in(name, question)
         index = former or self._index_for(question)
-        is_decided = question.database in self._local.cluster.ring.linearizable
-        work = _work_for(name, question, index, partitions=partitions, turn=self._turn, is_decided=is_decided)
-        takes_stale = question.takes_stale or is_decided
-        if is_decided and not question.takes_stale and self._may_lack_decided_writes(partitions):
+        is_linearizable = question.database in self._local.cluster.ring.linearizable
+        work = _work_for(name, question, index, partitions=partitions, turn=self._turn, is_linearizable=is_linearizable)
+        takes_stale = question.takes_stale or is_linearizable
+        if is_linearizable and not question.takes_stale and self._may_lack_decided_writes(partitions):
             raise self._refusal("may lack decided writes", BEHIND)
         if not index.is_built:
             yield from self._wait_for_build(index, is_status=name == STATUS.name, takes_stale=takes_stale)
@@ -128,7 +128,7 @@ class IndexServer:
             yield from self._wait_for_index(index, give_up_at=give_up_at)
         with closing(work):
             answer = yield from self._slices.run(work, give_up_at=give_up_at)
-        self._check_share(question)
+        self._check_assignment(question)
         if index.is_closed or (former is None and self._index_for(question) is not index):
             raise self._refusal("has begun to build the index again")
         return answer
@@ -136,16 +136,16 @@ class IndexServer:
     def _refusal(self, text: str, code: str = NoQuorumError.code) -> ClientError:
         return ClientError(f"node {self._local.me[:8]} {text}", code=code)
 
-    def _check_share(self, question: Question) -> Share:
+    def _check_assignment(self, question: Question) -> Assignment:
         local, table = self._local, self._local.table
         if not question.epoch == table.whole.epoch == local.cluster.ring.epoch:
             raise self._refusal("has another ring")
         if local.replica.rebuilding or local.cluster.has_old_copies:
             raise self._refusal("is being rebuilt")
-        if table is not self._table or len(self._shares) >= SHARES_MAX:
-            self._table, self._shares = table, {}
-        share = self._shares.get(question.partitions)
-        if share is None:
+        if table is not self._table or len(self._assignments) >= ASSIGNMENTS_MAX:
+            self._table, self._assignments = table, {}
+        assignment = self._assignments.get(question.partitions)
+        if assignment is None:
             count = local.store.layout.count
             if 8 * len(question.partitions) > count + 7:
                 raise PeerProtocolError("asks for partitions that do not exist")
@@ -153,8 +153,8 @@ class IndexServer:
             if not all(each < count and local.me in table.primaries(each) for each in partitions):
                 raise self._refusal("does not hold all of these partitions")
             is_led = all(table.first_live[each] == local.me for each in partitions)
-            share = self._shares[question.partitions] = partitions, is_led
-        return share
+            assignment = self._assignments[question.partitions] = partitions, is_led
+        return assignment
 
     def _index_for(self, question: Question) -> LocalIndex:
         index = self._indexes.find((question.database, question.name))
@@ -202,18 +202,18 @@ class IndexServer:
             raise self._refusal(f"has yet to add {index.backlog} keys to the index '{name}'. Try again later", LOADING)
 
 
-def _check_meaning_of_0_6_0(search: Search, *, is_decided: bool) -> None:
+def _check_meaning_of_0_6_0(search: Search, *, is_linearizable: bool) -> None:
     """Refuse a query that this node cannot read as release 0.6.0 does (rule 5).
 
     In a linearizable database, only NOQUORUM keeps the coordinator from asking a replica that may lack writes.
     """
     if search.query.upgrade is Upgrade.REQUIRED:
         text = "this node runs respkv 0.6.0, which misreads this query. Send the query to an upgraded node"
-        raise NoQuorumError(text) if is_decided else ClientError(text)
+        raise NoQuorumError(text) if is_linearizable else ClientError(text)
 
 
 def _work_for(
-    name: str, question: Question, index: LocalIndex, *, partitions: frozenset[int], turn: Turn, is_decided: bool
+    name: str, question: Question, index: LocalIndex, *, partitions: frozenset[int], turn: Turn, is_linearizable: bool
 ) -> Sliced[bytes]:
     """Compute the answer in slices. This is a generator, so nothing runs before the first slice."""
     rows, definition, window = index.rows, index.definition, question.window
@@ -225,7 +225,7 @@ def _work_for(
     aggregation = None if name == FIND.name else parse_aggregate(definition, question.words, is_as_0_6_0=is_as_0_6_0)
     search = aggregation.search if aggregation else parse_search(definition, question.words, is_as_0_6_0=is_as_0_6_0)
     if is_as_0_6_0:
-        _check_meaning_of_0_6_0(search, is_decided=is_decided)
+        _check_meaning_of_0_6_0(search, is_linearizable=is_linearizable)
     if aggregation and name == REDUCE.name:
         if window is not None:
             narrow_steps(aggregation, window, question.count)

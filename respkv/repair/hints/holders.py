@@ -40,7 +40,7 @@ class HintsHeld(msgspec.Struct, array_like=True):
 HINTS_HELD: Final = RpcMethod("hints-held", argument=NOTHING, answer=packed(HintsHeld))
 
 
-class HintSurvey:
+class HintHolders:
     """Asks all live nodes for their hints, from the return of a node until no hints for live nodes are left."""
 
     def __init__(

@@ -106,7 +106,7 @@ class Library:
     functions: tuple[Function, ...]
 
 
-class Machine:
+class Interpreter:
     """One Lua interpreter. It runs one script at a time."""
 
     def __init__(self, *, memory_bytes_max: int, redis_version: str, log: Callable[[int, bytes], None]) -> None:
