@@ -1,8 +1,11 @@
-"""Reads rows from the cache of the tables, so that a request need not wait. Pure: it is given the function that reads.
+"""Reads rows from RocksDB's caches, so that a request need not wait. Pure: it is given the function that reads.
 
-Rule 1: That function never waits for the disk. If a row is not cached, the request waits in `LoadQueue`.
-Rule 2: A turn reads only a limited amount in this way, however large the cache is.
-Rule 3: A key for which a request waits is not read in this way. A later command could overtake that request otherwise.
+A key that is not in the store's memory is normally loaded in a thread while its request waits. If RocksDB can answer
+from its write buffers, Bloom filters or block cache, the request runs in the same event-loop turn instead.
+
+Rule 1: The read function never waits for the disk. If a row is not cached, the request waits in `LoadQueue`.
+Rule 2: Each turn has a budget for these reads, however large the cache is.
+Rule 3: A key that a queued request waits for is never read here. Otherwise a later command could overtake that request.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ BYTES_PER_TURN: Final = 4 << 20
 READ_BYTES: Final = 2048
 """Each read is charged this many extra bytes. So all reads of a turn take about ten milliseconds at most."""
 ABSENT_BYTES: Final = 400
-"""The charge if there is no such row. The filters usually tell that, in a fifth of the time."""
+"""The charge for a row that does not exist. The Bloom filters usually answer that, in a fifth of the time."""
 
 
 class CachedRows:
@@ -34,11 +37,14 @@ class CachedRows:
         self._read = read
 
     def leave_out(self, awaited: dict[bytes, int]) -> None:
-        """Never read the keys of this dictionary, which the caller keeps up to date (rule 3)."""
+        """Never read the keys in `awaited`, which queued requests wait for (rule 3). The caller keeps it up to date."""
         self._awaited = awaited
 
     def get(self, partition: int, key: bytes) -> bytes | None:
-        """Return what `ReadCached` does, or None if a rule forbids the read."""
+        """Return the cached record, or ABSENT if there is no such row.
+
+        Returns None if the row is not cached, the turn's budget is spent, or a queued request waits for the key.
+        """
         read = self._read
         if read is None or self._left_bytes <= 0 or key in self._awaited:
             return None

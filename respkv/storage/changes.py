@@ -1,10 +1,10 @@
-"""The feed of changes: tells listeners which records of a store have changed, whatever the cause. Pure.
+"""The change feed: tells listeners which records of a store have changed, whatever the cause. Pure.
 
-Commands, replication, repairs, moves and reaping all end in a few methods of `Store`, which note the key here. The
-node publishes the notes at the end of each turn. Without a listener, a write only tests `is_on`.
+Commands, replication, repairs, partition moves and tombstone purging all end in a few methods of `Store`, which note
+the key here. The node publishes the notes at the end of each turn. Without a listener, a write only tests `is_on`.
 
-Rule 1: Changes are published between commands, when nothing can be undone. A key that has its old record again is left
-out, so listeners never see a script that was rolled back, or a linearizable write that was not decided.
+Rule 1: Changes are published between commands, when nothing can be undone. A key that is back at its old record is left
+out, so listeners never see a script that was rolled back, or a linearizable write that was not committed.
 Rule 2: A key is published once, with its present record, however often it has changed since the last publication. The
 old record is not published, so a listener keeps what it needs of it.
 Rule 3: A flush is published before the changed keys, without the keys that it removes. It removes what was written
@@ -23,7 +23,7 @@ from typing import Final, Protocol
 from respkv.versions.records import identity, is_collection, is_plain, stamp_of
 
 LISTED_BYTES_MAX: Final = 1 << 20
-"""How much memory the list of `ChangedKeys` may hold in replaced records. A long script can write without end."""
+"""The most memory that `ChangedKeys` may hold in replaced records. A long script can write without limit."""
 ENTRY_BYTES: Final = 100
 _LIKE_NO_RECORD: Final = b"-"
 
@@ -33,7 +33,7 @@ ABSENT if the store has dropped the key. A client's deletion leaves a tombstone.
 
 
 class Listener(Protocol):
-    """Follows the records of a store. It is called once a turn, so a native base class would save nothing."""
+    """Receives the changes of a store. It is called only once per turn, so a compiled base class would save nothing."""
 
     def on_flush(self, flush_stamps: dict[range, bytes]) -> None:
         """The flush stamps of these partitions have risen."""
@@ -43,24 +43,25 @@ class Listener(Protocol):
 
 
 class ChangedKeys:
-    """The keys that have changed, for a follower that needs no records. That costs far less than a `Listener`.
+    """The changed keys, for a consumer that does not need their records. This is far cheaper than a `Listener`.
 
-    Nearly every write makes a record newer. While all do, no key can have its old record again, so a list is enough.
-    Unlike listeners, the follower may get a key several times, and keys that a flush has removed. It does not get keys
-    that the store has dropped.
+    Nearly every write makes a record newer. As long as all writes do, no key can be back at its old record, so a plain
+    list is enough. Unlike a listener, the consumer may get a key several times, and may get flushed keys. It does not
+    get keys that the store has dropped.
     """
 
     __slots__ = ("_doubtful", "_keys", "_listed_bytes", "_replaced", "has_flushed")
 
     def __init__(self) -> None:
         self.has_flushed = False
-        """Whether a flush stamp has risen. The follower resets this."""
+        """Whether a flush stamp has risen. The consumer resets this."""
         self._keys: list[bytes] = []
         self._replaced: list[bytes] = []
         """The record that each of `_keys` had before."""
         self._listed_bytes = 0
         self._doubtful: dict[bytes, tuple[int, bytes]] = {}
-        """The partition and the first replaced record of each key that was written after the list had ended."""
+        """Keys whose change may have been undone, each with its partition and first replaced record. All writes are
+        noted here once the list is full, or once a write did not make its record newer."""
 
     def note(self, partition: int, key: bytes, *, old: bytes, new: bytes) -> None:
         is_newer = new > old if is_plain(new) else stamp_of(new) > stamp_of(old)
@@ -102,7 +103,7 @@ class ChangedKeys:
 
 
 class Feed:
-    """The listeners of a store, and what they have not been told yet."""
+    """The listeners of a store, and the changes that are not published yet."""
 
     __slots__ = ("_before", "_flush_stamps", "_listeners", "_noted", "_unsure", "changed_keys", "is_on")
 
@@ -131,7 +132,7 @@ class Feed:
             self._noted, self._before, self._unsure = [], {}, set()
 
     def collect_keys(self, changed_keys: ChangedKeys | None) -> None:
-        """Note the keys of all later changes there, or nowhere."""
+        """Collect the keys of all later changes in `changed_keys`. None stops collecting."""
         self.changed_keys = changed_keys
         self.is_on = changed_keys is not None or len(self._listeners) > 0
 
@@ -173,7 +174,7 @@ class Feed:
         assert not self._noted, "rule 6: a listener does not write to the store"
 
     def _corrected(self, held: Callable[[int, bytes], bytes]) -> list[Change]:
-        """Return the noted changes with the present records, without the keys that have their old record again."""
+        """Return the noted changes with their current records, omitting keys that are back at their old record."""
         changes: list[Change] = []
         for partition, key, record in self._noted:
             if key not in self._unsure:

@@ -1,8 +1,11 @@
-"""The names of reapable records that are only in the tables, so that the reaper need not scan for them. Pure.
+"""The keys of reapable records that are only on disk, so that the reaper need not scan RocksDB for them. Pure.
 
-Rule 1: Each such record has its name here, or its partition is in `unscanned`. Otherwise it would never be reaped.
-Rule 2: The names take at most a part of `maxmemory`, and count as used memory. If a name does not fit, its partition
-has to be scanned anyway. So all names of that partition are dropped, which makes room for those of other partitions.
+A record is *reapable* if it can be purged or shortened once all replicas have it, as a tombstone can. The reaper finds
+such records in memory through `KeyCounts.reapable`. When one leaves memory, its key (its *name*) is kept here.
+
+Rule 1: Each such record has its name here, or its partition is in `unscanned`. Otherwise it would never be purged.
+Rule 2: The names take at most a fraction of `maxmemory`, and count as used memory. If a name does not fit, its
+partition has to be scanned anyway. So all names of that partition are dropped, which makes room for other partitions.
 Rule 3: A name may be outdated. The reaper loads the record before it decides anything.
 """
 
@@ -15,14 +18,14 @@ from respkv.versions.records import FORM_AT, SIBLINGS, expiry_of, holds_value, n
 from respkv.versions.vectors import settled
 
 NAMES_SHARE: Final = 16
-"""The names may take this part of `maxmemory`. Without `maxmemory`, records leave memory only in masses
+"""The names may take `maxmemory` divided by this. Without `maxmemory`, records leave memory only in bulk
 (`max-dead-keys-size`), and no name is kept."""
 NAME_OVERHEAD_BYTES: Final = 130
 """What a name costs besides its own bytes: an object header, its time, and a share of the dictionary."""
 
 
 def stays_as_it_is(record: bytes) -> bool:
-    """Return whether the reaper can do no more for a record: it has values, and its siblings are settled already."""
+    """Return whether the reaper has nothing to do for a record: it has values, and its siblings are already settled."""
     return record[FORM_AT] == SIBLINGS and holds_value(record) and settled(record) == record
 
 
@@ -35,7 +38,7 @@ def _since_ms(record: bytes) -> int:
 
 
 class ColdReapable:
-    """All lists have one item for each partition."""
+    """The keys of the reapable records that are only on disk. All lists have one item for each partition."""
 
     __slots__ = ("_bytes_max", "_names", "_unnamed_counts", "unscanned", "used_bytes")
 
@@ -43,9 +46,9 @@ class ColdReapable:
         self._names: list[dict[bytes, int]] = [{} for _ in range(partitions_count)]
         """Keys, and since when they are reapable (unix ms)."""
         self._unnamed_counts: list[int] = [0] * partitions_count
-        """About how many more records there are."""
+        """The approximate number of further reapable records, whose names were not kept."""
         self.unscanned: set[int] = set()
-        """The partitions whose tables may have records without a name here."""
+        """The partitions that may have reapable records on disk whose names are not here."""
         self.used_bytes = 0
         self._bytes_max = 0
 
@@ -104,7 +107,7 @@ class ColdReapable:
         return True
 
     def overflow(self, partition: int) -> None:
-        """Leave all records of a partition to a scan."""
+        """Drop the names of a partition, and mark it as needing a scan."""
         self.unscanned.add(partition)
         self._unnamed_counts[partition] += len(self._names[partition])
         self._drop_names(partition)
@@ -124,11 +127,11 @@ class ColdReapable:
     # --- scans
 
     def begin_scan(self, partition: int) -> None:
-        """Note that the tables of a partition are being read. Each record that is not loaded goes to `note_scanned`."""
+        """Note that a scan of a partition begins. It passes each record that it does not load to `note_scanned`."""
         self.unscanned.discard(partition)
 
     def note_scanned(self, partition: int, key: bytes, record: bytes) -> None:
-        """Keep the name of a record that a scan has found too early, so that no further scan is needed for it."""
+        """Keep the name of a scanned record that cannot be purged yet, so that it needs no further scan."""
         if key not in self._names[partition] and self._name(partition, key, record):
             self._unnamed_counts[partition] = max(self._unnamed_counts[partition] - 1, 0)
 

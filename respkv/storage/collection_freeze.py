@@ -1,7 +1,8 @@
-"""The rows that a freeze writes for large collections, and for keys that held one before. Pure.
+"""The rows that a freeze writes to RocksDB for large collections, and for keys that used to hold one. Pure.
 
-From format 8 on, a large collection is written as a root with its changed units (`paged_rows`), and before that as one
-row for each section (`section_rows`). When it is deleted or becomes small, the freeze deletes those rows.
+From format 8 on, a large collection is written as a root row plus its changed sections and pages (`paged_rows`).
+Earlier formats have one row for each section (`section_rows`). When the collection is deleted or becomes small, the
+freeze deletes those rows.
 """
 
 from __future__ import annotations
@@ -30,9 +31,9 @@ def has_rows_to_delete(elements: OpenCollections) -> bool:
 def section_rows(
     elements: OpenCollections, partition: int, key: bytes, record: bytes | None, *, flush_stamp: bytes
 ) -> Iterator[Row] | None:
-    """Return the rows for a collection that is large or was it, or None for all other keys.
+    """Return the rows for a key that holds or used to hold a large collection, or None for any other key.
 
-    `record` is what memory has of the key, or None if only the tables know it. Begin to iterate in the same turn.
+    `record` is the key's record in memory, or None if the key is only on disk. Begin to iterate in the same turn.
     """
     collection = elements.view().get(key)
     if not record or collection is None or not collection.is_divided():

@@ -1,21 +1,22 @@
-"""Writes the rows of moving partitions straight to the tables, and deletes them there. Pure.
+"""Writes and deletes the rows of moving partitions directly in RocksDB, bypassing memory. Pure.
 
-The usual way of a record leads through memory: it is loaded, merged, frozen and unloaded. For millions of keys that no
-client asks for, this is most of the cost of a move, and it pushes the clients' keys out of memory. Here a batch of rows
-is written in one call, and only the counts and hash trees of the store follow. Rows that a rule excludes are returned
-to the caller, which gives them to the store as usual.
+A record normally passes through memory: it is loaded, merged, written by a freeze and unloaded. For millions of keys
+that no client asks for, this is most of the cost of a move, and it pushes the clients' keys out of memory. Here a batch
+of rows is written in one call, and only the store's counts and hash trees are updated. Rules 1 to 6 are the conditions
+that a row must meet. Other rows are returned to the caller, which gives them to the store as usual.
 
 Rule 1: The key is not in memory. Memory would hide the row, and may have a version that has to be merged.
 Rule 2: The key is not dirty. A freeze deletes the row of a dirty key that is not in memory.
-Rule 3: No request waits for the key. A load that is under way would report what the tables had before.
+Rule 3: No request waits for the key. A load in progress would return the row as it was before.
 Rule 4: The partition is not hidden. Hidden records always stay in memory.
-Rule 5: The partition is not spoilt. Its keys are being counted anew, and the row would be counted twice or not at all.
-Rule 6: No scan of the partition is under way. Its reader takes the rows for current unless memory has their keys.
+Rule 5: The partition's hash tree is not `spoilt` (invalid). Otherwise its keys are being recounted, and the row would
+be counted twice or not at all.
+Rule 6: No scan of the partition is in progress. A scan assumes that a row is current unless its key is in memory.
 Rule 7: Copies and deletions are logged in the same turn. The tables have no log of their own, and the archive reads
 only the commit log.
-Rule 8: The feed is told at once, because it could not look up a key that is not in memory at the end of the turn.
-Rule 9: Nothing here waits for the disk. If a row is not cached, or the tables take no writes now, it takes the usual
-way.
+Rule 8: The change feed is told at once, because it cannot look up a key that is not in memory at the end of the turn.
+Rule 9: Nothing here waits for the disk. If a row is not cached, or RocksDB is stalling writes, the row goes through
+memory as usual.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class DirectRows:
-    """The way around memory. It is closed without `maxmemory`, because all records belong in memory then."""
+    """The path that bypasses memory. It is off without `maxmemory`, because all records belong in memory then."""
 
     def __init__(
         self,
@@ -78,9 +79,9 @@ class DirectRows:
         return {"direct_rows_written_total": self.written_total, "direct_rows_deleted_total": self.deleted_total}
 
     def take(self, pairs: list[bytes], log: list[tuple[int, bytes]]) -> list[bytes]:
-        """Store those of [key, record, ...] whose keys are new here, and append them to the `log` of this turn.
+        """Store each pair of [key, record, ...] whose key is new here, and append it to the `log` of this turn.
 
-        Returns the pairs that the caller has to merge. Records that the tables have already are not among them.
+        Returns the pairs that the caller has to merge. Records that the tables already have are omitted.
         """
         store = self._store
         if not self._memory_bytes_max() or self._write is None or not store_unloading.prepare_unloading(store):
@@ -106,9 +107,9 @@ class DirectRows:
         return left
 
     def drop(self, rows: list[tuple[bytes, bytes]], log: list[tuple[int, bytes]]) -> list[tuple[bytes, bytes]]:
-        """Delete those of some (key, record) that only the tables have, unchanged, and append that to the `log`.
+        """Delete each (key, record) that is only on disk and unchanged there, and append the deletion to `log`.
 
-        Returns the other rows.
+        Returns the rows that were not deleted.
         """
         store = self._store
         if not self._memory_bytes_max() or store.residency.resident:
@@ -131,11 +132,11 @@ class DirectRows:
         return left
 
     def write_scratch(self, batch: list[Row]) -> bool:
-        """Write what `DroppedRows.scratch_rows` has returned. Returns False if the tables take no writes now."""
+        """Write a batch from `DroppedRows.scratch_rows`. Returns False if RocksDB is stalling writes."""
         return self._has_written(batch)
 
     def _row(self, partition: int, key: bytes) -> bytes | None:
-        """Return the row of a key, ABSENT if it has none, or None if a rule forbids changing it."""
+        """Return the row of a key, ABSENT if it has none, or None if the key has to go through memory."""
         if self._is_in_memory(partition, key) or self._is_dirty(partition, key) or self._is_awaited(key):
             return None
         if self._is_hidden(partition) or self._is_spoilt(partition) or self._is_scanned(partition):
@@ -164,7 +165,7 @@ class DirectRows:
         return partition in self._scanned
 
     def _is_stored_as_it_is(self, partition: int, record: bytes) -> bool:
-        """Return whether no flush removes any of a record, and it is too short to be divided into several rows."""
+        """Return whether a record can be written unchanged: no part of it was flushed, and it fits into one row."""
         flush_stamp = self._store.flush_stamps[partition]
         return len(record) <= BYTES_MAX and (not flush_stamp or without_flushed(record, flush_stamp) == record)
 
@@ -187,7 +188,7 @@ class DirectRows:
         log.append((LOG_KEYS_DROPPED, _encode([each[1] for each in gone])))
 
     def _count_copies(self, copies: list[Change]) -> None:
-        """Count new rows and tell the feed. Like those of a survey, they stay in memory while there is room."""
+        """Count new rows and tell the feed. As in the startup scan, they are kept in memory while there is room."""
         store = self._store
         room_bytes = store.residency.survey_bytes_max(self._memory_bytes_max())
         for partition, key, record in copies:

@@ -1,9 +1,9 @@
-"""Which keys the tables lack: those written since the last freeze, and those of a freeze that is under way. Pure.
+"""The dirty keys: keys written since the last freeze, and keys that the current freeze is writing to RocksDB. Pure.
 
-A new key takes no memory here. The dictionary of its partition keeps the order of insertion, so it is enough to count
-how many of its last keys are new. Other keys are listed.
+A new key takes no memory here. The dictionary of its partition keeps insertion order, so it is enough to count how many
+of its last keys are new. Other dirty keys are listed by name.
 
-Rule: The store calls `list_new` before it removes a key from a dictionary, or adds one that was not written.
+Rule: The store calls `list_new` before it removes a key from a dictionary, or adds a key that is not dirty.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from respkv.versions.records import ABSENT
 
 
 class DirtyKeys:
-    """All lists have one item for each partition. `shard` is the store's dictionary of that partition."""
+    """The dirty keys of a store. Lists have one item per partition; `shard` is the store's dictionary for it."""
 
     __slots__ = ("_above", "_frozen", "_frozen_counts", "_new_counts", "_noted_before", "listed", "noted_total")
 
@@ -24,13 +24,14 @@ class DirtyKeys:
         self._new_counts: list[int] = [0] * partitions_count
         self._frozen: list[dict[bytes, None]] = [{} for _ in range(partitions_count)]
         self._frozen_counts: list[int] = [0] * partitions_count
-        """`listed` and `_new_counts` of the freeze under way. In a dictionary, its new keys precede the later ones."""
+        """`_frozen` and `_frozen_counts` are the `listed` and `_new_counts` of the freeze in progress. In a shard, the
+        new keys of that freeze come before the keys that were added later."""
         self._above = ABSENT
         """Keys with records above this are dirty already. A comparison is cheaper than adding the key again."""
         self.noted_total = 0
         """How often a key has become dirty. A few keys count twice."""
         self._noted_before = 0
-        """That number when the last freeze began."""
+        """The value of `noted_total` when the last freeze began."""
 
     def note(self, partition: int, key: bytes, old: bytes | None) -> None:
         """Note a write, given what the dictionary held before."""
@@ -52,7 +53,7 @@ class DirtyKeys:
             self._above = ceiling_of(record)
 
     def list_new(self, partition: int, shard: dict[bytes, bytes]) -> None:
-        """List the new keys of a partition, so that their places in the dictionary no longer matter."""
+        """List the new keys of a partition by name, so that their positions in the dictionary no longer matter."""
         new_count, frozen_count = self._new_counts[partition], self._frozen_counts[partition]
         if new_count or frozen_count:
             last = list(islice(reversed(shard), new_count + frozen_count))
@@ -71,7 +72,7 @@ class DirtyKeys:
         return key in self.listed[partition] or key in self._frozen[partition]
 
     def all_listed(self, partition: int) -> list[bytes]:
-        """Return the listed keys, frozen or not. The deleted keys are among them."""
+        """Return the keys that are listed by name, frozen or not. They include all dirty keys that were deleted."""
         return [*self.listed[partition], *self._frozen[partition]]
 
     def count(self) -> int:

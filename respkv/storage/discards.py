@@ -1,13 +1,14 @@
-"""Corrects the log of a turn in which a merge has discarded an expired copy of a collection. Pure.
+"""Corrects the commit log entries of a turn in which a merge has discarded an expired copy of a collection. Pure.
 
-A start or a restore merges the records of the log with each other first, and then with the row of the tables. That
-gives what memory had only if the order of merges does not matter. It matters in one case: an expired copy is discarded
-if another leader has written the key after the expiry (`Collection.had_expired_before`). In another order the expiry
-may be gone or replaced before the two copies meet, and then the expired elements would return.
+A start or a restore merges the records of the log with each other first, and then with the row on disk. This reproduces
+the state of memory only if the order of merges does not matter. It matters in one case: an expired copy is discarded if
+another leader has written the key after the expiry (`Collection.had_expired_before`). In another order, the expiry may
+be removed or replaced before the two copies are merged, and the expired elements would return.
 
-Rule 1: If this node's copy was discarded, the turn's log ends by dropping the key and writing all that it holds now.
-That is only what has arrived in this turn, so a crash between the two entries loses no acknowledged write.
-Rule 2: If an arriving record was discarded, the log does not get it. Its key stays there, because it may have a hint.
+Rule 1: If this node's copy was discarded, the turn's log ends with two entries: one drops the key, and one writes its
+current record. That record holds only what arrived in this turn, so a crash between the two entries loses no
+acknowledged write.
+Rule 2: If an incoming record was discarded, it is not logged. Its key stays in the entry, because it may have a hint.
 """
 
 from __future__ import annotations
@@ -33,12 +34,12 @@ class Discards:
         self._is_on = False
         self.has_any = False
         self._keys: dict[bytes, None] = {}
-        """The keys of rule 1."""
+        """The keys whose local copy was discarded (rule 1)."""
         self._pairs: set[tuple[bytes, bytes]] = set()
-        """The keys and records of rule 2."""
+        """The incoming (key, record) pairs that were discarded (rule 2)."""
 
     def begin(self) -> None:
-        """From now on, the owner calls `corrected` in each turn. The merges of a replay are not noted."""
+        """Start noting discards; call `corrected` in each turn from now on. Log replay runs before this."""
         self._is_on = True
 
     def note(self, key: bytes, record: bytes, *, outcome: int) -> None:

@@ -1,14 +1,15 @@
-"""Deletes the rows of units to which no root refers, even after a crash. Pure.
+"""Deletes the rows of large collections that no root refers to any more, even after a crash. Pure.
 
-Before a freeze changes the rows of a large collection, it writes an *entry* into DROPPED_PARTITION. That names the new
-rows and the old ones. The root in the tables tells which of them are not needed, and the entry is deleted after those.
-So a start finds all that is left over without reading a section.
+A large collection is stored as a root row and many *units*: sections, blocks and pages (see `paged_rows`). Before a
+freeze changes these rows, it writes an intent record, an *entry*, into DROPPED_PARTITION. The entry lists the new rows
+and the old ones. The root on disk shows which of the two sets is garbage. That set is deleted first, and the entry
+last. So a starting node finds all leftover rows without reading a section.
 
-Rule 1: No row is deleted that a reader of an earlier state may need. Such a reader `pin`s the key. The entry then waits
-for a later freeze, and names only the old rows.
-Rule 2: A freeze deals with the waiting entries before it writes any root. A later root would make the entry of an
-interrupted freeze look as if that had ended.
-Rule 3: A page is deleted after the units that it lists. So a page that is missing has left nothing.
+Rule 1: No row is deleted that the reader of a snapshot may need. Such a reader calls `pin` for the key. The entry then
+waits for a later freeze, and lists only the old rows.
+Rule 2: A freeze processes the waiting entries before it writes any root. A newer root would make the entry of an
+interrupted freeze look as if that freeze had completed.
+Rule 3: A page is deleted after the units that it lists. So if a page is missing, its units are gone too.
 """
 
 from __future__ import annotations
@@ -24,24 +25,24 @@ from respkv.storage.row_keys import number_key
 from respkv.storage.section_cache import SectionCache
 
 COUNTER_KEY: Final = b"next"
-"""The row in DROPPED_PARTITION with the first number that was not in use when it was made."""
+"""The key of the row in DROPPED_PARTITION that holds the first row number that was unused when it was made."""
 NUMBERS_SKIPPED: Final = 1 << 32
-"""A start skips this many numbers, because that row may have been written after a later one."""
+"""A start skips this many row numbers, because an older counter row may have overwritten a newer one."""
 
 
 class Entry(msgspec.Struct, array_like=True):
-    """What one change of a root leaves to delete. The key of its row is the number of the new root."""
+    """The rows that may need deleting after one change of a root. It is stored under the number of the new root."""
 
     partition: int
-    """Its number in the tables."""
+    """The partition's number in the tables (see `freeze.in_tables`)."""
     key: bytes
     new_count: int
-    """How many new rows follow its number. They are deleted unless the tables have the new root."""
+    """How many new rows are numbered after the new root. They are deleted unless the tables have the new root."""
     old_number: int
-    """That of the old root. Unless the tables still have it, the following rows are deleted."""
+    """The number of the old root. `units` and `pages` are deleted unless the tables still have that root."""
     units: list[int]
     pages: list[int]
-    """These go together with all units that they list."""
+    """Pages that are deleted together with all units that they list."""
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -49,18 +50,18 @@ _decode: Final = msgspec.msgpack.Decoder(Entry).decode
 
 
 class DroppedRows:
-    """The numbers of new rows, and the entries that wait."""
+    """Allocates row numbers, and tracks the entries whose rows are not deleted yet."""
 
     def __init__(self, cache: SectionCache) -> None:
         self._cache = cache
         self.next_number = 1
         self._waiting: dict[int, bytes] = {}
-        """The key of each entry that the tables have, by its number."""
+        """For each entry on disk, by its number: the key of its collection."""
         self._pins: dict[bytes, list[int]] = {}
         """For each reader of a key, `next_number` as it was when the reader began."""
 
     def restore(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
-        """Take (key, content) of all rows of DROPPED_PARTITION, when the node starts."""
+        """Load the state at startup, from the (key, content) of all rows of DROPPED_PARTITION."""
         for name, content in rows:
             if name == COUNTER_KEY:
                 self.next_number = max(self.next_number, int.from_bytes(content, "big") + NUMBERS_SKIPPED)
@@ -91,7 +92,7 @@ class DroppedRows:
         return len(self._waiting)
 
     def waiting_rows(self) -> Iterator[Row]:
-        """Yield the deletions for the entries that need not wait any more (rule 2)."""
+        """Yield the deletions of all entries that are no longer pinned. They must precede any new root (rule 2)."""
         for number, key in list(self._waiting.items()):
             if not self._is_pinned(key, number):
                 del self._waiting[number]
@@ -102,7 +103,7 @@ class DroppedRows:
                 yield from self._deletions(number, entry, present=present)
 
     def _deletions(self, number: int, entry: Entry, *, present: int) -> Iterator[Row]:
-        """`present` is the number of the root that the tables have."""
+        """Yield the deletions of an entry. `present` is the number of the root that is on disk."""
         if present != number:
             yield from _deleted(range(number + 1, number + 1 + entry.new_count))
         if present != entry.old_number:
@@ -112,7 +113,10 @@ class DroppedRows:
         yield DROPPED_PARTITION, number_key(number), None
 
     def replace_root(self, row: Row, *, old: bytes | None, root: NextRoot | None) -> Iterator[Row]:
-        """Yield what replaces the `old` row of a key: by a root with the number `next_number`, or else by `row`."""
+        """Yield the writes and deletions that replace the `old` row of a key.
+
+        The new row is `root`, which has the number `next_number`, or `row` if `root` is None.
+        """
         partition, key, _ = row
         number, new_count = self.next_number, 0 if root is None else len(root.new_units)
         self.next_number += 1 + new_count
@@ -147,9 +151,9 @@ class DroppedRows:
     # --- scratch rows, for work that does not fit into memory
 
     def scratch_rows(self, contents: list[bytes]) -> tuple[int, list[Row]]:
-        """Return a number, and a batch that stores these contents under the following ones.
+        """Return a number, and a batch that stores `contents` in the rows with the following numbers.
 
-        A start deletes them, and so does the next freeze after `release_scratch`.
+        The rows are deleted at the next start, or by the next freeze after `release_scratch`.
         """
         number = self.next_number
         self.next_number += 1 + len(contents)
@@ -157,7 +161,7 @@ class DroppedRows:
         return number, rows + [(UNITS_PARTITION, number_key(number + at), each) for at, each in enumerate(contents, 1)]
 
     def release_scratch(self, number: int) -> None:
-        """Call this only if the batch was written."""
+        """Make the next freeze delete some scratch rows. Call this only if their batch was written."""
         self._waiting[number] = b""
 
 

@@ -1,4 +1,7 @@
-"""The part of memory that is being written to the tables. Pure."""
+"""A freeze writes the changed records from memory to the tables (RocksDB), as a checkpoint does. Pure.
+
+This file also has the partition numbers that prefix the rows in the tables.
+"""
 
 from __future__ import annotations
 
@@ -9,26 +12,27 @@ Row = tuple[int, bytes, bytes | None]
 """(number of the partition in the tables, key, record), or None to delete the row."""
 
 PARTITIONS_MAX: Final = 1 << 14
-"""No ring has more spread partitions."""
+"""The most ring partitions that the distributed database can have."""
 SECTIONS_PARTITION: Final = PARTITIONS_MAX
-"""Added to the partition of a large collection, it gives the partition of the rows with its cells before
-format 8. See `section_rows`."""
+"""Before format 8, the sections of a large collection are stored under its partition plus this offset. See
+`section_rows`."""
 FURTHER_PARTITION: Final = 2 * PARTITIONS_MAX
-"""The tables number the partitions from `PARTITIONS_MAX` on from here. Those are databases of the largest ring."""
+"""Partitions from `PARTITIONS_MAX` on get their numbers in the tables from here on. Only the largest ring has such
+partitions, for its single-leader databases and its shards."""
 DROPPED_PARTITION: Final = 0xFFFB
-"""Its rows list units that have to be deleted. See `dropped_rows`."""
+"""Holds the lists of rows of large collections that have to be deleted. See `dropped_rows`."""
 UNITS_PARTITION: Final = 0xFFFC
 """The sections, blocks and pages of all large collections. See `paged_rows`."""
 REAPED_PARTITION: Final = 0xFFFD
-"""Its only row is the stamp below which tombstones were deleted."""
+"""Holds one row: the stamp below which tombstones were purged."""
 HINTS_PARTITION: Final = 0xFFFE
 META_PARTITION: Final = 0xFFFF
-"""Its rows are the watermark of the tables, and their newest stamp."""
+"""Holds the watermark of the tables (see `disk.directory`) and their newest stamp."""
 
 BATCH_ROWS: Final = 250
 BATCH_BYTES: Final = 128 << 10
-"""The tables are read and written in batches, each of which ends at one of these limits. It takes about a quarter of a
-millisecond."""
+"""The tables are read and written in batches that end at `BATCH_ROWS` or `BATCH_BYTES`. A batch takes about a quarter
+of a millisecond."""
 
 
 def in_tables(partition: int) -> int:
@@ -61,10 +65,11 @@ class Freeze:
         extra: Iterable[Row],
         lists_deleted: bool,
     ) -> None:
-        """`get` returns the record of a key, and `get_sections` the rows of one that has, or had, more than one.
+        """`get` returns the record of a key. `get_sections` returns the rows of a current or former large collection.
 
-        `keys` are by partition. `extra` are rows that are no records, such as hints. Deleted rows are listed only if
-        memory still has entries for them, because freeing a million items at once would stop the node.
+        `keys` has one list per partition. `extra` are rows other than records, such as hints. `lists_deleted` turns on
+        `deleted`. Set it only if memory keeps entries for deleted keys, because otherwise freeing a list of a million
+        keys at once would block the node.
         """
         self._get = get
         self._get_sections = get_sections
@@ -76,13 +81,13 @@ class Freeze:
         self.rows_count = 0
         """How many rows `batches` has yielded."""
         self.rows_due = 0
-        """Until `rows_count` has reached this, the freeze takes no rest. The node raises it when memory is short."""
+        """The freeze does not pause until `rows_count` has reached this. The node raises it when memory is short."""
 
     def batches(self, rows_max: int = BATCH_ROWS) -> Iterator[list[Row]]:
         """Yield the rows in batches.
 
-        A row is what memory holds when its batch is made, which may be newer than the freeze. Written records become
-        deletions.
+        A row has the record that memory holds when its batch is built, which may be newer than the freeze. A key that
+        has no record by then becomes a deletion.
         """
         batch: list[Row] = []
         size = 0

@@ -1,6 +1,6 @@
-"""Free what the store has dropped, little by little.
+"""Frees what the store has dropped, a little in each turn of the event loop. Pure.
 
-Freeing a million records or cells at once would stop the node. Pure.
+Freeing a million records or cells at once would block the node.
 """
 
 from __future__ import annotations
@@ -13,24 +13,24 @@ from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements.parts import Part
 
 FREED_PER_TURN: Final = 4096
-"""The most records that are freed at once. It takes several milliseconds, because no cache has them."""
+"""The most records that are freed at once. That takes several milliseconds, because they are not in the CPU cache."""
 FREED_PER_TURN_MIN: Final = 256
-"""So many are freed in a turn that has changed no key."""
+"""How many records are freed in a turn that has changed no key."""
 PAGE_COST: Final = 1024
-"""Freeing a page of a large collection counts as this many records at most ..."""
+"""Freeing a page of a large collection counts as freeing at most this many records."""
 PAGE_BYTES_PER_RECORD: Final = 64
-"""... and as one for each so many bytes that it has in memory."""
+"""Freeing a page counts as freeing one record for every this many bytes that the page has in memory."""
 EXTRA_PAGES_MAX: Final = 32
-"""Each further part that waits lets a turn free one more page, up to this number. Otherwise garbage would pile up on a
-busy node whose turns each drop several large collections."""
+"""A turn frees one extra page for each additional queued part, up to this number. Otherwise garbage would pile up on a
+busy node that drops several large collections in each turn."""
 SPARSE_ENTRY_BYTES: Final = 200
 """A dictionary that has just grown takes up to 120 bytes for each entry."""
 
 
 def shrink(dictionary: dict[bytes, Any]) -> None:
-    """Free the table of a dictionary that has lost most of its entries. Python does that only when it grows again.
+    """Release the spare memory of a dictionary that has lost most of its entries, keeping its identity and order.
 
-    The dictionary stays the same object, with the same order.
+    Python itself does that only when the dictionary grows again.
     """
     if sys.getsizeof(dictionary) > SPARSE_ENTRY_BYTES * (len(dictionary) + 8):
         entries = list(dictionary.items())
@@ -39,7 +39,7 @@ def shrink(dictionary: dict[bytes, Any]) -> None:
 
 
 class Garbage:
-    """Dictionaries of records or collections, and large parts of collections, that nobody uses any more."""
+    """Unused dictionaries of records or collections, and unused large parts of collections, that wait to be freed."""
 
     def __init__(self) -> None:
         self._dictionaries: list[dict[bytes, Any]] = []
@@ -70,7 +70,7 @@ class Garbage:
             left -= self._free_page() if self._parts else self._free_record()
 
     def _free_page(self) -> int:
-        """Free a page of the last part. Returns as how many records that counts."""
+        """Free a page of the last part. Returns the cost, measured in records."""
         part, size = self._parts[-1], 0
         for directory in part.directories():
             size += directory.last_page_bytes()

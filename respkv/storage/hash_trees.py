@@ -1,15 +1,14 @@
-"""One hash tree for each partition.
+"""One hash tree (Merkle tree) for each partition. Pure.
 
-Two replicas compare their trees to find out whether and where their records differ. Pure. The hash of a record covers
-its key and its identity. A leaf is the XOR of the hashes of some keys: those whose xxh64 begins with the same bits. A
-root is the XOR of the leaves.
+Two replicas compare their trees to find out whether and where their records differ. The hash of a record covers its key
+and its identity. A leaf is the XOR of the record hashes of all keys whose xxh64 begins with the same bits. A root is
+the XOR of the leaves.
 
-Rule 1: Trees are not built by reading all records. XOR removes a hash just as it adds one, so a write costs one step.
-If a key was written several times, only its first and its last version count. `TreeChanges` remembers the first.
-Rule 2: Nodes with equal records have equal trees. Whether the value of an expired record was removed already makes no
-difference.
-Rule 3: If reading the keys of a leaf shows that it is wrong, it is corrected. A tree that may be wrong as a whole is
-`spoilt` until the store has built it again.
+Rule 1: Trees are updated incrementally. XOR removes a hash just as it adds one, so a write costs one step. If a key was
+written several times, only its first and its last version count. `TreeChanges` remembers the first.
+Rule 2: Nodes with equal records have equal trees, whether or not they have already dropped an expired value.
+Rule 3: If reading the keys of a leaf shows that the leaf is wrong, it is corrected. A tree that may be wrong as a whole
+is `spoilt` (invalid) until the store has rebuilt it.
 """
 
 from __future__ import annotations
@@ -27,7 +26,8 @@ HASH_BITS: Final = 64
 HASH_MAX: Final = 2**HASH_BITS - 1
 """The highest hash of a key. Partitions are read in the order of these hashes."""
 LEAVES_BITS: Final = 17
-"""The trees of the spread partitions together have this many leaves (1 MiB), within the limits for a single tree."""
+"""The trees of the distributed database have `2 ** LEAVES_BITS` leaves in total (1 MiB), unless that would break the
+limits for a single tree."""
 LEAF_BITS_MIN, LEAF_BITS_MAX = 6, 10
 """A tree with fewer leaves would not narrow down a difference. More leaves would not fit into a frame."""
 
@@ -82,7 +82,7 @@ class HashTrees:
         return [0] * (end - first) if leaves is None else list(leaves[first:end])
 
     def part_of(self, rows: Iterable[tuple[bytes, bytes]], first: int, end: int) -> list[int]:
-        """What these leaves have to be if `rows` are all of their keys and records."""
+        """Compute the leaves from `first` to before `end`, given all their (key, record) pairs."""
         found = [0] * (end - first)
         for key, record in rows:
             place = xxh64_intdigest(key)

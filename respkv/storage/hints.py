@@ -1,7 +1,8 @@
-"""Hints: the keys that this node has to send to nodes that were unreachable when the keys were written. Pure.
+"""Hinted handoff: the keys that this node has to send to nodes that were unreachable when they were written. Pure.
 
-A hint names a node (the owner) and a key. The record itself is stored like any other. Hints are durable: a caller that
-adds or drops some also writes that to the turn's log, and each freeze takes the changes to the tables.
+A hint consists of the node that missed the write (the *owner*) and a key. The record itself is stored like any other.
+Hints are durable: a caller that adds or drops hints also logs that in the same turn, and each freeze writes the changes
+to the tables.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ ROW_OVERHEAD_BYTES = 64
 MEMORY_OVERHEAD_BYTES = 170
 """The memory of a hint in addition to its key: the header of the key, a number, and a share of a dictionary."""
 FAR_RATIO = 0.75
-"""Hints for other regions stop at this part of a limit. A sloppy quorum needs room, however long a region is away."""
+"""Hints for other regions may use only this fraction of each limit. That leaves room for the sloppy quorum in this
+region, however long another region is down."""
 
 
 @dataclass(slots=True)
@@ -43,14 +45,14 @@ class HintBook:
     def __init__(self, *, bytes_max: int) -> None:
         """Hints beyond `bytes_max` are refused. 0 means no limit."""
         self.rows: dict[NodeId, dict[bytes, int]] = {}
-        """For each owner its keys, and the bytes that were counted for each."""
+        """For each owner, its keys and the bytes that were counted for each key."""
         self.bytes = 0
         self._bytes_max = bytes_max
         self.memory_bytes = 0
-        """What the hints take in memory. Their records are not included, because those can be unloaded."""
+        """The memory that the hints use. Their records are not included, because records can be unloaded."""
         self._memory_bytes_max = 0
         self.closed: AbstractSet[NodeId] = frozenset()
-        """Owners that have been away for longer than `max-hint-window`. They get no more hints."""
+        """Owners that have been down for longer than `max-hint-window`. They get no more hints."""
         self._refused: set[NodeId] = set()
         """Owners for which hints were refused since `take_missed`."""
         self.refused_counts: Counter[NodeId] = Counter()
@@ -69,7 +71,7 @@ class HintBook:
         self._bytes_max, self._memory_bytes_max = bytes_max, memory_bytes_max
 
     def close(self, owners: AbstractSet[NodeId]) -> None:
-        """Take no more hints for these owners, and take them again for all others."""
+        """Refuse new hints for these owners, and accept them again for all others."""
         self.closed = owners
 
     def add(
@@ -77,7 +79,8 @@ class HintBook:
     ) -> list[bytes]:
         """Add hints for [key, record, ...]. Returns the pairs that were not refused.
 
-        `now` may be earlier, if they were missed then. No limit applies if they replace others.
+        `now` is when the owner missed the writes, and may be in the past. No limit applies if the hints replace others
+        (`replaces`). `is_far` means that the owner is in another region.
         """
         if owner in self.closed and not replaces:
             self.statistics.dropped["window"] += len(pairs) >> 1
@@ -114,7 +117,7 @@ class HintBook:
         return missed
 
     def drop(self, owner: NodeId, keys: Iterable[bytes], *, reason: str | None = None) -> list[bytes]:
-        """Drop hints that were delivered, or given up for a reason. Returns the keys that had one."""
+        """Drop hints that were delivered, or abandoned for a `reason`. Returns the keys that had a hint."""
         dropped = [key for key in keys if self._remove(owner, key)]
         if reason is None:
             self.statistics.delivered_total += len(dropped)
@@ -123,7 +126,7 @@ class HintBook:
         return dropped
 
     def give_up(self, owner: NodeId, keys: Iterable[bytes]) -> None:
-        """Drop hints to save memory. The owner is compared with the other replicas, as if they had been refused."""
+        """Drop hints to save memory. They count as refused, so the owner is repaired from the other replicas."""
         if owner in self._oldest:
             self._given_up_since.setdefault(owner, self._oldest[owner])
         self._refuse(owner, len(self.drop(owner, keys, reason="space")))
@@ -167,7 +170,7 @@ class HintBook:
         return self._first_deliveries.get((owner, key), math.inf) <= delivery
 
     def postpone(self, owner: NodeId, keys: Iterable[bytes]) -> None:
-        """Move hints behind all others of their owner."""
+        """Move hints to the end of their owner's queue."""
         rows = self.rows.get(owner, {})
         for key in keys:
             if key in rows:
@@ -183,7 +186,7 @@ class HintBook:
         self.bytes = self.memory_bytes = 0
 
     def oldest_s(self, owner: NodeId, now: float) -> float:
-        """How long there have been hints for an owner."""
+        """Return for how many seconds an owner has had hints."""
         return now - self._oldest.get(owner, now)
 
     def is_held(self, key: bytes) -> bool:
@@ -193,9 +196,9 @@ class HintBook:
         return sum(map(len, self.rows.values()))
 
     def changes(self) -> Iterator[Row]:
-        """The changes since the last call, as rows for the tables.
+        """Return the changes since the last call, as rows for the tables.
 
-        They are made while they are read, because there may be millions.
+        The rows are generated lazily, because there may be millions.
         """
         changed, self._changed = self._changed, {}
         return (
@@ -213,11 +216,11 @@ class HintBook:
     def replay_drop(self, owner: NodeId, keys: Iterable[bytes]) -> None:
         for key in keys:
             self._remove(owner, key)
-            # The tables may have it, even if the log has not added it.
+            # The tables may have the hint, even if the log has not added it.
             self._changed[owner, key] = False
 
     def read_row(self, row_key: bytes, now: float) -> None:
-        """Take in a hint from the tables, unless the log has told what became of it."""
+        """Load a hint from the tables, unless the replayed log has already added or dropped it."""
         owner, key = row_key[:OWNER_BYTES].hex(), row_key[OWNER_BYTES:]
         if (owner, key) not in self._changed:
             self._put(owner, key, len(key) + ROW_OVERHEAD_BYTES, now)

@@ -1,6 +1,7 @@
-"""How many keys and bytes each partition has, and which keys will expire or can be reaped. Pure.
+"""How many keys and bytes each partition has, and which keys will expire or can be purged. Pure.
 
-`Store` keeps this up to date. All lists have one item for each partition.
+`Store` keeps this up to date. All lists have one item for each partition. *Cold* keys are only on disk. A record is
+*timed* if it or one of its fields expires, and *reapable* if it can be purged or shortened, as a tombstone can.
 """
 
 from __future__ import annotations
@@ -46,21 +47,24 @@ def entry_bytes(key: bytes, record: bytes) -> int:
 
 
 def first_expiry_ms(record: bytes) -> int:
-    """Return when the first value of a record expires. It has one that will."""
+    """Return when the first value of a record expires. The record must have a value with an expiry."""
     if record[FORM_AT] == SIBLINGS:
         return min([expiry_of(sibling) or 0 for sibling in siblings_in(record) if will_expire(sibling)], default=0)
     return expiry_of(record) or 0
 
 
 def first_due_ms(record: bytes) -> int:
-    """Return when the first value or field of a record has to be removed. It `is_timed`."""
+    """Return when the first value or field of a record has to be removed. The record must be timed (`IS_TIMED`)."""
     if record[FORM_AT] == COLLECTION:
         return min(expiry_of(record) or FOREVER, fields_due_ms(record))
     return first_expiry_ms(record)
 
 
 def is_for_reaper(key: bytes, found: int) -> bool:
-    """Return whether the reaper has work with a record of these `traits`. It settles no linearizable value."""
+    """Return whether the reaper has work to do for a record whose `traits` are `found`.
+
+    The reaper never settles a live value of a linearizable database.
+    """
     return found & IS_REAPABLE != 0 and not (found & HOLDS_VALUE and is_linearizable(key))
 
 
@@ -97,28 +101,30 @@ class KeyCounts:
         self.live: list[int] = [0] * partitions_count
         """The number of keys with a value, including those that are only in the tables."""
         self.live_bytes: list[int] = [0] * partitions_count
-        """Their `entry_bytes`. `OpenCollections` counts the elements of those that are open."""
+        """The `entry_bytes` of the keys with a value. `OpenCollections` counts the elements of open collections."""
         self.long_rows = LongRows()
         self.conflicted: list[int] = [0] * partitions_count
         """The number of keys with several values."""
         self.volatile: list[dict[bytes, Slot]] = [{} for _ in range(partitions_count)]
-        """Keys in memory that expire, or whose fields do, with their places in `timetable`."""
+        """Keys in memory that expire, or whose fields do, with their slots in `timetable`."""
         self.with_deadlines: list[set[bytes]] = [set() for _ in range(partitions_count)]
+        """The volatile keys that have expiring fields."""
         self.only_deadlines: list[set[bytes]] = [set() for _ in range(partitions_count)]
-        """Those of them whose fields expire, and those of these that have no expiry of their own."""
+        """The keys in `with_deadlines` that have no expiry of their own."""
         self._cold_expiring: list[int] = [0] * partitions_count
+        """How many keys that are only on disk have an expiry of their own."""
         self._cold_overdue: list[int] = [0] * partitions_count
-        """How many keys that are only in the tables have an expiry of their own, and how many of these are overdue."""
+        """How many of the keys in `_cold_expiring` are overdue: expired, but not deletable yet."""
         self._cold_with_deadlines: list[int] = [0] * partitions_count
         """How many hashes that are only in the tables have fields that expire."""
         self.timetable = Timetable()
         self.cold_timetable = ColdTimetable()
         self.overdue = Overdue(partitions_count=partitions_count)
         self.reapable: list[dict[bytes, int]] = [{} for _ in range(partitions_count)]
-        """Keys in memory that can be deleted or shortened once all replicas have them, and since when at the earliest
-        (unix ms)."""
+        """Keys in memory that can be purged or shortened once all replicas have them, each with the earliest time at
+        which it may have become reapable (unix ms)."""
         self.cold_reapable = ColdReapable(partitions_count=partitions_count)
-        """Those that are only in the tables."""
+        """The reapable keys that are only on disk."""
         self.volatile_total = 0
         self.reapable_total = 0
         """How many records with an expiry were written, and how many became reapable. Background work has to keep up
@@ -131,7 +137,7 @@ class KeyCounts:
         if now & IS_TIMED:
             self._expect(partition, key, new)
             self.volatile_total += 1
-        # Each list that is touched costs a miss in the processor's cache, so those that stay the same are left alone.
+        # Each list access costs a CPU cache miss, so lists that do not change are not touched.
         more_bytes = entry_bytes(key, new) if now & HOLDS_VALUE else 0
         if before & HOLDS_VALUE:
             more_bytes -= entry_bytes(key, old)
@@ -161,7 +167,7 @@ class KeyCounts:
             self.live_bytes[partition] += more_bytes
 
     def _note_deadlines(self, partition: int, key: bytes, now: int) -> None:
-        """Keep the sets of hashes up to date, given the traits of a key."""
+        """Update `with_deadlines` and `only_deadlines`. `now` is the new `traits` of the key's record."""
         self.with_deadlines[partition].discard(key)
         self.only_deadlines[partition].discard(key)
         if now & HAS_DEADLINES:
@@ -196,7 +202,7 @@ class KeyCounts:
         return max(sum(self.live[first:end]) - sum(self.overdue.counts[first:end]), 0)
 
     def _expect(self, partition: int, key: bytes, record: bytes) -> None:
-        """Let a key come up in the timetable when it expires, unless it does so before."""
+        """Schedule a key in the timetable for its expiry, unless it is already scheduled early enough."""
         slot, at_ms = self.volatile[partition].get(key), first_due_ms(record)
         if slot is not None:
             if slot.at_ms < at_ms + TICK_MS:
@@ -211,7 +217,7 @@ class KeyCounts:
         return slot
 
     def postpone(self, partition: int, key: bytes, at_ms: int, *, now_ms: int) -> None:
-        """Enter a key into the timetable again. Do this for each key that was taken from it, and is still volatile."""
+        """Schedule a key again. Call this for each key that was taken from the timetable and is still volatile."""
         self._drop_volatile(partition, key)
         self.volatile[partition][key] = self.timetable.add(key, at_ms, now_ms=now_ms)
 
@@ -242,7 +248,7 @@ class KeyCounts:
             self.cold_reapable.add(partition, key, record)
 
     def shrink(self, partition: int) -> None:
-        """Free the room that the lists of a partition have kept for keys that have left memory."""
+        """Release the memory that a partition's dictionaries and sets still reserve for keys that were unloaded."""
         shrink(self.volatile[partition])
         shrink(self.reapable[partition])
         for keys in (self.with_deadlines[partition], self.only_deadlines[partition]):
@@ -262,7 +268,7 @@ class KeyCounts:
             self.cold_reapable.add(partition, key, record)
 
     def _expect_dropped(self, partition: int, key: bytes, record: bytes, *, not_before_ms: int) -> None:
-        """Let a timed record that is only in the tables come up, unless it waits for a replica."""
+        """Count and schedule a timed record that is only on disk. An overdue one may wait for a replica instead."""
         is_overdue = self.overdue.covers(key, record)
         self._count_cold(partition, traits(record), 1, is_overdue=is_overdue)
         if is_overdue:
@@ -284,7 +290,7 @@ class KeyCounts:
         self._cold_expiring[partition] = self._cold_overdue[partition] = self._cold_with_deadlines[partition] = 0
 
     def forget_values(self, partitions: Collection[int]) -> None:
-        """Begin to count the values of some partitions anew after a flush."""
+        """Reset the counts of live keys of some partitions after a flush."""
         self.overdue.forget(partitions)
         for partition in partitions:
             self.live[partition] = self.live_bytes[partition] = self.conflicted[partition] = 0
@@ -303,7 +309,7 @@ class KeyCounts:
             self.cold_reapable.forget(partition)
 
     def recount(self, partition: int, shard: Mapping[bytes, bytes]) -> None:
-        """Count a partition anew after a flush, as if it had only the records in memory."""
+        """Recount a partition after a flush, as if it had only the records in memory."""
         if self.overdue.dropped_count(partition):
             self.overdue.forget((partition,))
         self._forget_cold(partition)

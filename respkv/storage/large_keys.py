@@ -1,15 +1,16 @@
-"""Remembers which keys of a store are the largest, in memory or in the tables (RESPKV LARGE). Pure.
+"""Remembers which keys of a store are the largest, in memory or on disk (RESPKV LARGE). Pure.
 
-The store sees every record anyway: when it is written, and when the survey reads it after a start. It reports those
-that are longer than `gate_bytes`, and they become *candidates*. Open collections are not reported while they change,
-because `OpenCollections` lists them. They become candidates when they are packed or leave memory.
+The store sees every record anyway: when it is written, and in the startup scan. It reports the records that are longer
+than a threshold, the *gate* (`gate_bytes`), and their keys become *candidates*. Open collections are not reported while
+they change, because `OpenCollections` lists them. They become candidates when they are packed or leave memory.
 
-Rule 1: A candidate that is in memory is measured when somebody asks. One that leaves memory is measured then. So
-shrinking, deleting, expiring and flushing a key need no hook.
+Rule 1: A candidate in memory is measured on request, and also when it leaves memory. So shrinking, deleting, expiring
+and flushing a key need no hook.
 Rule 2: Candidates compete only within their *group*: the keys of a database with the same text before the first colon.
 So the keys of one program do not crowd out those of another.
-Rule 3: The gate limits the cost. It is 0 while few records arrive, doubles while many pass it, and opens each second.
-Rule 4: What was passed over is remembered as a bound, so that a reply can say which keys it may lack.
+Rule 3: The gate limits the CPU cost. It is 0 while few records arrive, doubles while many exceed it, and is reset to 0
+each second.
+Rule 4: The largest size that was skipped is remembered, so that a reply can say how large an unlisted key may be.
 """
 
 from __future__ import annotations
@@ -46,14 +47,14 @@ KEPT: Final = 50
 """A group keeps this many keys with the most bytes, and as many with the most elements."""
 GROUP_KEYS_MAX: Final = 4 * KEPT
 GROUPS_MAX: Final = 64
-"""Keys with further prefixes share one group in each database."""
+"""Beyond this many groups, keys with a new prefix share one group per database."""
 PREFIX_BYTES_MAX: Final = 64
 KEY_BYTES_MAX: Final = 64 << 10
 """A key with a longer name is no candidate."""
 GROUP_NAMES_BYTES_MAX: Final = 4 * KEY_BYTES_MAX
 GATE_BYTES_MIN: Final = 64
 GATE_BYTES_MAX: Final = 4096
-"""Writing a longer record costs far more than looking at it."""
+"""The gate stops here, because writing a longer record costs far more than measuring it."""
 FLOORS_S: Final = 10
 NOTES_AT_ONCE: Final = 5000
 NOTES_PER_SECOND: Final = 50
@@ -126,11 +127,11 @@ class Group:
         self.names_bytes = 0
         self.floor_bytes = -1
         self.floor_elements = -1
-        """A key has to exceed one of these to enter. They hold until `LargeKeys.open_groups`."""
+        """A key has to exceed `floor_bytes` or `floor_elements` to enter. `LargeKeys.open_groups` resets both."""
         self.missed_bytes = self.missed_elements = 0
-        """No key that was dropped or refused had more."""
+        """The most bytes and the most elements of any key that was dropped from the group or refused."""
         self.missed_version = b""
-        """The newest version of those keys. A later flush has removed them all."""
+        """The newest version of any dropped or refused key. A later flush has removed them all."""
 
     def miss(self, size: Size) -> None:
         self.missed_bytes = max(self.missed_bytes, size.value_bytes)
@@ -151,16 +152,16 @@ class LargeKeys:
         self._elements = elements
         self._groups: dict[bytes, Group] = {}
         self._sizes: dict[bytes, Size | None] = {}
-        """The candidates. Their sizes are valid only while they are not in memory."""
+        """The candidates. A size here is valid only while its key is not in memory."""
         self.gate_bytes = 0
         self.gate_peak_bytes = 0
-        """Records up to this length may never have been reported."""
+        """The highest gate so far. Records up to this length may never have been reported."""
         self._notes_left = NOTES_AT_ONCE
         self._second = 0
         self._now_ms = 0
 
     def note_time(self, now_ms: int) -> None:
-        """Open the gate once a second, and the groups less often."""
+        """Reset the gate every second, and the floors of the groups every `FLOORS_S` seconds."""
         second, self._now_ms = now_ms // 1000, now_ms
         if second // FLOORS_S != self._second // FLOORS_S:
             self.open_groups()
@@ -169,7 +170,7 @@ class LargeKeys:
             self._second, self.gate_bytes = second, 0
 
     def open_groups(self) -> None:
-        """Let keys of any size enter again, because the kept ones may be gone. A flush has to call this."""
+        """Admit keys of any size again, because the candidates may have been deleted. A flush has to call this."""
         for group in self._groups.values():
             group.floor_bytes, group.floor_elements = -1, -1
 
@@ -189,14 +190,14 @@ class LargeKeys:
             self.gate_peak_bytes = max(self.gate_peak_bytes, self.gate_bytes)
 
     def note_row(self, key: bytes, row: bytes) -> None:
-        """Take note of a row that stays in the tables. It is ABSENT if it was deleted there."""
+        """Take note of a row that stays on disk. `row` is ABSENT if it was deleted there."""
         if key in self._sizes:
             self._sizes[key] = size_of_row(row)
         elif len(row) > self.gate_bytes or is_root(row):
             self.note(key, row)
 
     def note_leaving(self, key: bytes, record: bytes) -> None:
-        """Measure a key that is leaving memory. Its collection must still be open, if it was."""
+        """Measure a key that is leaving memory. Call this before its open collection is dropped."""
         if key in self._sizes:
             self._sizes[key] = self._size_in_memory(key, record)
         elif self._elements.is_open(key):
@@ -230,7 +231,7 @@ class LargeKeys:
             self._prune(group)
 
     def _prune(self, group: Group) -> None:
-        """Keep the largest keys of a group, as far as their names fit into half of their limit."""
+        """Keep only the largest keys of a group. Their names may use half of `GROUP_NAMES_BYTES_MAX`."""
         sizes: dict[bytes, Size] = {}
         for key in group.keys:
             size = self.size_of(key, self._now_ms)
@@ -271,7 +272,7 @@ class LargeKeys:
         return None if self._layout.is_hidden(partition) else size
 
     def candidates(self) -> list[bytes]:
-        """Return the keys among which the largest ones are. Some may not exist any more."""
+        """Return the keys that may be among the largest. Some may not exist any more."""
         return list(self._sizes) + list(filterfalse(self._sizes.__contains__, self._elements.view()))
 
     def clear(self) -> None:

@@ -1,16 +1,20 @@
-"""Requests wait here while their keys are loaded from the tables. Pure.
+"""Requests wait here while their keys are loaded from the tables (RocksDB). Pure.
+
+Commands never block on the disk. A request for a *cold* key, one that is not in memory, is queued instead. The caller
+starts the loads that appear in `requests`, and passes their results to `loaded`, which runs the requests that are
+ready.
 
 Rule 1: Requests on the same key run in the order of their arrival, whether the key is in memory or not. So a request
 also waits if an earlier one waits for one of its keys.
 Rule 2: If the disk hangs, the queue fills up, and new requests of clients and peers are refused. Work that this node
 has already begun may still wait here.
-Rule 3: Loads begin in the order of their requests, and only while the records that they are expected to bring fit into
-`WINDOW_BYTES`. A request that exceeds the window is loaded alone. So work that need not see all its keys at once asks
-for them in `pieces`.
-Rule 4: While memory is crowded, only one window is loaded in each `CROWDED_INTERVAL_S`. Loads never stop altogether,
-because the requests that wait may be what keeps records in memory.
-Rule 5: Requests for large collections also wait while the section cache `is_spent`. Each of them may read and copy
-sections that are only in the tables.
+Rule 3: Loads begin in the order of their requests, and only while the expected size of their records fits into
+`WINDOW_BYTES`. A request that exceeds the window is loaded alone. So work that does not need all its keys at once
+splits them into chunks with `pieces`.
+Rule 4: While memory is *crowded* (far above its limit), only one window is loaded in each `CROWDED_INTERVAL_S`. Loads
+never stop altogether, because the waiting requests may be what keeps records in memory.
+Rule 5: Requests for large collections also wait while the section cache has used up its budget (`is_spent`). Each of
+them may read and copy sections that are only on disk.
 """
 
 from __future__ import annotations
@@ -24,9 +28,9 @@ from respkv.storage import store_loading
 from respkv.storage.store import Store
 
 KEYS_MAX: Final = 100_000
-"""The queue is full with this many keys ..."""
+"""The queue is full when this many keys wait."""
 BYTES_MAX: Final = 64 * 1024 * 1024
-"""... or with this many bytes."""
+"""The queue is also full when this many bytes wait."""
 WINDOW_BYTES: Final = 8 << 20
 PIECE_BYTES: Final = 2 << 20
 CROWDED_INTERVAL_S: Final = 0.25
@@ -41,7 +45,7 @@ class _Waiting:
         self.is_loading = is_loading
         self.size = size
         self.load_bytes = 0
-        """What its load is expected to bring into memory."""
+        """How many bytes the request's load is expected to bring into memory."""
 
 
 class LoadQueue:
@@ -79,12 +83,13 @@ class LoadQueue:
         """The `load_bytes` of the requests whose loads have begun, and that have not run yet."""
         self._is_crowded = False
         self._is_waking = False
-        """Whether an empty load is under way. Its result starts the turn that runs the requests held by rule 5."""
+        """Whether an empty load is in progress. Its only purpose is to trigger another turn, which runs the requests
+        that waited for the section cache (rule 5)."""
         self._crowded_bytes = 0
         """The `load_bytes` of the loads that have begun in the interval which ends at `_crowded_until` (rule 4)."""
         self._crowded_until = 0.0
         self._unread_row_bytes = 0
-        """The mean size of all counted records. It stands in for that of a partition which the survey has not read."""
+        """The mean size of all counted records: the estimate for partitions that the startup scan has not finished."""
         self.keys_waiting = 0
         self.bytes_waiting = 0
         self.keys: dict[bytes, int] = {}
@@ -109,14 +114,14 @@ class LoadQueue:
         )
 
     def needs_sections(self, keys: Sequence[bytes]) -> bool:
-        """Return whether rule 5 holds a request on these keys, which are in memory."""
+        """Return whether a request on these in-memory keys has to wait for the section cache's budget (rule 5)."""
         elements = self._store.elements
         return elements.cache.is_spent and any(map(elements.is_divided, keys))
 
     def when_loaded(self, keys: Sequence[bytes], action: Callable[[], object], size: int = 0) -> bool:
         """Run an action once all of these keys are in memory. Returns whether it has already run.
 
-        `size` is the number of bytes that wait with it, in addition to the keys.
+        `size` is the memory that the request holds while it waits, in addition to the keys.
         """
         cold = store_loading.cold(self._store, keys)
         if not cold and (not self.keys or self.keys.keys().isdisjoint(keys)) and not self.needs_sections(keys):
@@ -134,7 +139,7 @@ class LoadQueue:
         return False
 
     def _begin_loads(self) -> None:
-        """Begin the loads that rules 3 and 4 allow."""
+        """Begin queued loads, in order, while they fit into the window (rules 3 and 4)."""
         while self._held:
             waiting, cold = self._held[0]
             taken_bytes = max(self._window_bytes, self._crowded_bytes)
@@ -176,7 +181,7 @@ class LoadQueue:
         return self._crowded_until if self.awaits_room() else math.inf
 
     def expected_bytes(self, partition: int, key: bytes) -> int:
-        """Return about how many bytes a load of this key brings into memory. That is 0 if the key is there."""
+        """Estimate how many bytes loading a key brings into memory: 0 if it is in memory already."""
         store = self._store
         if store.residency.resident or key in store.shards[partition]:
             return 0
@@ -186,7 +191,7 @@ class LoadQueue:
         return max(size, mean_bytes, self._unread_row_bytes) if partition in store.residency.unread else size
 
     def pieces(self, keys: list[bytes]) -> list[list[bytes]]:
-        """Divide keys, in their order, into one or more lists whose loads bring about `PIECE_BYTES` at most."""
+        """Split keys, in order, into one or more chunks that each load about `PIECE_BYTES` at most."""
         if len(keys) <= 1 or self._store.residency.resident:
             return [keys]
         layout = self._store.layout
@@ -208,7 +213,7 @@ class LoadQueue:
         self.requests.append((self._token, keys))
 
     def behind_all(self, action: Callable[[], object]) -> None:
-        """Run an action after all requests that wait now. A count of keys must include the writes before it."""
+        """Run an action after all requests that wait now, so that a key count, for example, sees earlier writes."""
         if self._queue:
             self._append(_Waiting((), action, is_loading=False, size=0))
         else:
@@ -220,7 +225,7 @@ class LoadQueue:
         self.bytes_waiting += waiting.size
 
     def is_clear(self, key: bytes, partition: int) -> bool:
-        """Whether a request on this key can run at once. It stays so until this turn unloads records."""
+        """Return whether a request on this key can run at once. True stays valid until this turn unloads records."""
         elements = self._store.elements
         return (
             store_loading.recall(self._store, partition, key)
@@ -237,7 +242,7 @@ class LoadQueue:
         return True
 
     def loaded(self, token: int, found: Sequence[bytes | None]) -> None:
-        """Take in records from the tables, and run the requests at the front that have all their keys."""
+        """Store the records that a load has read, and run the requests at the front that have all their keys."""
         if token in self._peeks:
             self._peeks.pop(token)(found)
             return

@@ -1,4 +1,4 @@
-"""The bytes of the commit log: segment headers, records and the durable mark. Pure.
+"""The binary format of the commit log (the write-ahead log): segment headers, records and the durable mark. Pure.
 
 A segment is a header, followed by records without gaps:
 
@@ -8,8 +8,8 @@ A segment is a header, followed by records without gaps:
 Rule 1: A record is valid only in the place where it was written. Its checksum depends on the random salt of the log,
 the segment, the offset and the kind. So neither old bytes from another place nor a client's value that imitates a
 record can pass for one.
-Rule 2: A position is the number of bytes in all records since the log began, without the headers of segments. So
-everyone who knows which records are appended can compute it.
+Rule 2: A position is the number of bytes in all records since the log began, without segment headers. So it can be
+computed from the appended records alone.
 """
 
 from __future__ import annotations
@@ -53,14 +53,14 @@ _MARK: Final = struct.Struct(f">8sIQQQQ{SALT_BYTES}s{OWNER_BYTES}s")
 _CHECKSUM: Final = struct.Struct(">Q")
 
 RECORD_OVERHEAD_BYTES: Final = _RECORD.size
-"""By how much a record moves the position, in addition to its body."""
+"""How far a record advances the position, in addition to the length of its body."""
 SEGMENT_HEADER_BYTES: Final = _HEADER.size + _CHECKSUM.size
 MARK_BYTES: Final = _MARK.size + _CHECKSUM.size
 
 _NUMBER_MAX: Final = 2**62
 """Positions and sequence numbers need room to grow."""
 _SEGMENT_MAX: Final = 10**15
-"""The names of later segments must have 16 digits."""
+"""Segment numbers need room to grow within the 16 digits of their file names."""
 _MASK: Final = 2**64 - 1
 # Multiplying by this odd number spreads the offset over all bits of the seed. For short bodies, xxh3 is weak if the
 # seed and the body differ in the same few bits.
@@ -155,7 +155,7 @@ def record_checksum(body: bytes | memoryview, *, kind: int, seed: int, offset: i
 
 
 def pack_record_header(body: bytes, *, kind: int, seed: int, offset: int) -> bytes:
-    """Compiled, a `BytesWriter` is faster than `_RECORD.pack`."""
+    """Return the header of a record. In compiled code, a `BytesWriter` is faster than `_RECORD.pack`."""
     writer = BytesWriter()
     write_u16_be(writer, RECORD_MAGIC)
     writer.append(kind)

@@ -1,8 +1,7 @@
-"""Remembers the sizes of long records that are only in the tables, so that a load's size is known beforehand. Pure.
+"""Remembers the sizes of long records that are only on disk, so that the size of a load is known in advance. Pure.
 
-The mean size of a partition's records does not tell that, because a few long values may lie among many short ones.
-This is a table of fixed size, indexed by the hash of the key. A key replaces another one with the same slot, so its
-answers are only estimates.
+The mean record size of a partition is a poor estimate, because a few long values may lie among many short ones. This is
+a hash table of fixed size. A key overwrites any other key in its slot, so the answers are only estimates.
 """
 
 from __future__ import annotations
@@ -14,12 +13,13 @@ from xxhash import xxh32_intdigest
 UNIT_BYTES: Final = 4096
 """Sizes are rounded to this unit. Shorter records are not remembered."""
 _LOW_BITS: Final = (1 << 17) - 1
-"""These bits of a hash select the slot. A slot holds the other bits of the hash, and in these bits the size."""
+"""These bits of a key's hash select the slot. The slot stores the other bits of the hash, with the size in place of
+these."""
 _SLOT_BYTES: Final = 4
 
 
 class LongRows:
-    """Takes half a megabyte from the first long record on."""
+    """The table of sizes. Its half megabyte is allocated when the first long record is noted."""
 
     __slots__ = ("_slots",)
 

@@ -1,18 +1,19 @@
-"""The open collections in memory. Pure.
+"""The collections in memory that are open: deserialized, so that commands and deltas can change them. Pure.
 
-A packed collection is a record in the dictionaries of `Store`, as it came from the tables. While it is open, so that
-commands and deltas can change it, they hold only its identity: what is needed to compare, count and expire it. This
-class has the rest. Large collections stay open while their keys are in memory. Their sections are packed when they are
-not used, and `cache` lets those leave memory that the tables have. `stored` says how the tables hold each large
-collection, and `collection_freeze` writes them there.
+A *packed* collection is a serialized record in the dictionaries of `Store`, as it came from the tables. While a
+collection is open, the dictionaries hold only its identity: what is needed to compare, count and expire it. This class
+has the rest. Large (*divided*) collections stay open while their keys are in memory. Their unused sections are packed,
+and `cache` unloads sections that are already on disk. `stored` says how the tables hold each large collection, and
+`collection_freeze` writes them there.
 
 Rule 1: Small collections are measured whenever their record is needed, so at the latest when it goes to the tables.
-Until then they cannot have grown by more than what was logged. Large ones are measured after each change, because a
-short delta can copy many sections.
-Rule 2: A large collection leaves memory only if the tables have it as a root (`paged_rows`). Before format 8 neither it
-nor its sections can.
-Rule 3: What commands decode from the cells (`Part.cache_bytes`) is counted after each turn. It is dropped when the
-collection is not used, or if it does not fit beside what cannot leave memory. Only types with hidden parts have any.
+Until then they cannot have grown by more than what was logged. Large collections are measured after each change,
+because a short delta can copy many sections.
+Rule 2: A large collection leaves memory only if the tables have it as a root (`paged_rows`). Before format 8, neither
+the collection nor its sections can leave memory.
+Rule 3: Data that commands decode from the cells and cache (`Part.cache_bytes`) is counted after each turn. It is
+dropped when the collection is not used, or if it does not fit beside the memory that cannot be unloaded
+(`pinned_bytes`). Only types with hidden parts have such a cache.
 """
 
 from __future__ import annotations
@@ -34,18 +35,19 @@ from respkv.versions.records import is_collection
 
 OPEN_BYTES = 1200
 OPEN_CELL_BYTES = 110
-"""What an open collection takes besides its packed bytes: for itself, and for each element."""
+"""The memory overhead of an open collection beyond its packed bytes: a fixed amount, and an amount per element."""
 PAGES_FREED_AT_ONCE = 4
 """A large collection that leaves memory frees this many pages at once, and the rest later. Most have no more."""
 REMOVAL_BYTES = 300
 REMOVALS_SHARE = 8
 REMOVALS_MIN = 20_000
-"""A copy remembers each removal of an element that it lacks, in about `REMOVAL_BYTES`. It is `lagging` once these take
-more than `maxmemory // REMOVALS_SHARE`, and are more than `REMOVALS_MIN`."""
+"""If the removal of an element arrives before the element, the replica remembers the removal, in about `REMOVAL_BYTES`.
+A collection is `lagging` once it has more than `REMOVALS_MIN` such removals, and they take more than `maxmemory //
+REMOVALS_SHARE`."""
 REMOVALS_SAMPLED: Final = 64
 Pack = Callable[[bytes, bytes], None]
-"""Adds the elements of a collection that is closed to its record: `Store.add_packed`. As a field it would be a
-reference cycle."""
+"""`Store.add_packed`, which appends the elements of a closed collection to its record. It is passed as an argument,
+because storing it would create a reference cycle."""
 
 
 class OpenCollections:
@@ -58,37 +60,37 @@ class OpenCollections:
         """The keys that were used since the last `pack_unused`."""
         self._unused: list[bytes] = []
         self._closing: Iterator[int] = iter(())
-        """Packs the sections of one large collection."""
+        """The generator that is packing the unused sections of one large collection, step by step."""
         self.cache = SectionCache()
         self.dropped_rows = DroppedRows(self.cache)
         self.stored = StoredCollections(partitions_count=partitions_count)
         self.bytes = 0
-        """About how much memory the collections take, without what `cache` counts."""
+        """The approximate memory used by the open collections, excluding what `cache` counts."""
         self.large_bytes = 0
         """The part of `bytes` that large collections need as long as their keys are in memory."""
         self.unstored_bytes = 0
-        """The part of `bytes` that is changed sections and pages. These can leave memory after the next freeze."""
+        """The part of `bytes` used by changed sections and pages, which can leave memory after the next freeze."""
         self.lagging: dict[bytes, list[tuple[int, bytes]]] = {}
-        """The keys that remember too many removals of elements which this node lacks, each with a sample of these. They
-        take no further deltas from their leaders before they are repaired."""
+        """The keys that remember too many removals of elements that this node has not received, each with a sample of
+        the removals. These keys accept no further deltas from their leaders until they are repaired."""
         self._removals_max = 0
         self.index_bytes = 0
-        """What search indexes take. Like large collections, they cannot leave memory."""
+        """The memory used by search indexes. Like `large_bytes`, it cannot be unloaded."""
         self._is_indexed: Callable[[bytes], bool] | None = None
         self.is_full = False
         """Whether large collections and indexes fill the memory, so that they must not grow."""
         self.element_bytes: list[int] = [0] * partitions_count
-        """For each partition what the elements would take if they were packed, as of the last `count_changed`."""
+        """For each partition, the packed size of its open collections, as of the last `count_changed`."""
         self._counted: dict[bytes, tuple[int, int]] = {}
         """The partition of each key, and its share of `element_bytes`."""
         self._uncounted: dict[bytes, None] = {}
         self._caches: dict[bytes, int] = {}
-        """The sizes of the caches, in the order of their last use. They are part of `bytes` (rule 3)."""
+        """The size of each collection's cache of decoded data, least recently used first. Included in `bytes`."""
         self._caches_bytes = 0
         self._unmeasured_caches: dict[bytes, None] = {}
 
     def get(self, key: bytes) -> Collection | None:
-        """Return a collection if it is open, to use it."""
+        """Return a collection if it is open, and mark it as used."""
         collection = self._open.get(key)
         if collection is not None:
             self._used[key] = None
@@ -101,7 +103,7 @@ class OpenCollections:
         return self._open
 
     def hold(self, key: bytes, collection: Collection, *, packed_bytes: int) -> None:
-        """Take a collection that was just opened."""
+        """Add a collection that was just opened."""
         self._open[key] = collection
         self._used[key] = self._uncounted[key] = None
         if len(collection.parts) > 1:
@@ -110,12 +112,12 @@ class OpenCollections:
         self.measure(key, collection, packed_bytes)
 
     def hold_root(self, key: bytes, root: bytes) -> None:
-        """Take a large collection from the tables."""
+        """Open and add a large collection, given its root row from the tables."""
         self.stored.note_root(key)
         self.hold(key, open_root(root, self.cache), packed_bytes=0)
 
     def begin_paging(self) -> None:
-        """Write large collections as roots from now on. The next freeze converts those that the tables have."""
+        """Write large collections as roots and pages from now on. The next freeze converts those already on disk."""
         if not self.stored.is_paging and self.cache.is_connected:
             self.stored.is_paging = True
             self.measure_all()
@@ -132,7 +134,7 @@ class OpenCollections:
         }
 
     def unload_root(self, key: bytes) -> int:
-        """Drop a large collection that the tables have as it is. Returns the length of its cells."""
+        """Drop a large collection from memory that is unchanged on disk. Returns the packed size of its cells."""
         collection = self._open[key]
         self.stored.roots.remove(key)
         for part in collection.parts.values():
@@ -159,7 +161,7 @@ class OpenCollections:
             self._unmeasured_caches[key] = None
 
     def _check_removals(self, key: bytes, collection: Collection) -> None:
-        """Update `lagging`. A repair has many deltas, so all removals are walked only if that may end the lag."""
+        """Update `lagging`. A repair has many deltas, so all removals are checked only if that may end the lag."""
         if 0 < self._removals_max < len(collection.gone):
             if key in self.lagging and _estimate_unseen(collection, self.lagging[key]) > self._removals_max:
                 return
@@ -222,12 +224,12 @@ class OpenCollections:
         return OPEN_BYTES + collection.packed_bytes() + orders_bytes
 
     def measure_all(self) -> None:
-        """Measure all collections anew. The log of a node that starts may have added much to them."""
+        """Measure all collections again. Replaying the log at startup may have added much to them."""
         for key, collection in self._open.items():
             self.measure(key, collection, collection.packed_bytes())
 
     def limit_large(self, bytes_max: int) -> None:
-        """Note whether large collections and indexes may still grow, and keep rule 3. 0 is no limit."""
+        """Set `is_full`, and drop caches of decoded data that exceed `bytes_max` (rule 3). 0 means no limit."""
         self.is_full = 0 < bytes_max < self.pinned_bytes()
         self._removals_max = max(bytes_max // REMOVALS_SHARE // REMOVAL_BYTES, REMOVALS_MIN) if bytes_max else 0
         if self._unmeasured_caches:
@@ -258,11 +260,14 @@ class OpenCollections:
         self.index_bytes, self._is_indexed = index_bytes, is_indexed
 
     def pinned_bytes(self) -> int:
-        """Return what cannot leave memory."""
+        """Return the memory that cannot be unloaded: search indexes, and the fixed part of large collections."""
         return self.large_bytes + self.index_bytes
 
     def why_full(self) -> OutOfMemoryError:
-        """Return the error for a command that would add to `pinned_bytes`. No key shows the size of indexes."""
+        """Return the error for a command that would add to `pinned_bytes`.
+
+        If indexes are the main cause, the error says so, because their size does not show in any key.
+        """
         cause = f" {INDEXES_TAKE} {self.index_bytes} bytes of it, and cannot move to the disk."
         return OutOfMemoryError(OutOfMemoryError.text + (cause if self.index_bytes > self.large_bytes else ""))
 
@@ -279,7 +284,7 @@ class OpenCollections:
         return self.is_divided(key) or (self._is_indexed is not None and self._is_indexed(key))
 
     def measure(self, key: bytes, collection: Collection, packed_bytes: int) -> None:
-        """Take note of the size of an open collection that is held here."""
+        """Update the recorded size of an open collection."""
         self._add_sizes(collection, -1)
         if collection.is_divided():
             size, lists_bytes, unstored_bytes = OPEN_BYTES, 0, 0
@@ -301,14 +306,15 @@ class OpenCollections:
     def whole(self, key: bytes, record: bytes) -> bytes:
         """Return the record of a key with all elements.
 
-        `record` is what the store holds: nothing once FLUSHALL has removed it.
+        `record` is what the store holds, which is ABSENT once a flush has removed the key.
         """
         collection = self._open.get(key) if record else None
         if collection is None:
             return record
         packed = collection.pack_elements()
         self.measure(key, collection, len(packed))
-        # The store may lack the latest changes of this turn. Nobody would accept elements that the record has not seen.
+        # The store's identity may lack the latest changes of this turn. A record is invalid if it has elements that its
+        # identity does not cover, so use the collection's own.
         return collection.identity() + packed
 
     def is_open(self, key: bytes) -> bool:
@@ -317,7 +323,7 @@ class OpenCollections:
     def close(self, key: bytes, pack: Pack) -> None:
         """Pack a small collection after its use.
 
-        Most keys are small, and as objects they would take five times the memory.
+        Most collections are small, and as Python objects they would take five times the memory.
         """
         collection = self._open.get(key)
         if collection is not None and _is_small(collection):
@@ -334,14 +340,14 @@ class OpenCollections:
         return collection is not None and collection.is_divided()
 
     def must_stay(self, key: bytes) -> bool:
-        """Return whether a key could not be loaded again (rule 2).
+        """Return whether a key must stay in memory, because it could not be loaded from the tables again (rule 2).
 
         After an undone change a collection may be undivided in memory, while the tables still have it in sections.
         """
         return key in self.stored.rows or (key in self.stored.roots) != self.is_divided(key)
 
     def travels_in_pieces(self, key: bytes, record: bytes) -> bool:
-        """Return whether the stored record of a key is a collection too large or too long to be sent whole."""
+        """Return whether a key holds a collection with too many elements or bytes to be sent in one message."""
         collection = self._open.get(key)
         if collection is not None:
             return _is_long(collection)
@@ -400,7 +406,7 @@ class OpenCollections:
 
 
 def _estimate_unseen(collection: Collection, sample: list[tuple[int, bytes]]) -> int:
-    """Return about how many entries of `gone` still wait for their writes, judging by some of its keys."""
+    """Estimate from a sample how many removals in `gone` still wait for the write that they remove."""
     unseen_count = 0
     for place in sample:
         versions = collection.gone.get(place)
@@ -410,14 +416,17 @@ def _estimate_unseen(collection: Collection, sample: list[tuple[int, bytes]]) ->
 
 
 def _build_orders(collection: Collection) -> None:
-    """Give a large collection its orders before it is measured. One that a read built would never be stored."""
+    """Build the sort orders of a large collection before it is measured.
+
+    An order that a read built later would never be written to the tables.
+    """
     for part in collection.parts.values():
         if part.cells.is_divided:
             part.build_order()
 
 
 def _is_small(collection: Collection) -> bool:
-    """Return whether it can be packed after each use."""
+    """Return whether a collection is small enough to be packed after each use."""
     if _entries_count(collection) > SMALL_CELLS_MAX:
         return False
     size = 0
@@ -429,7 +438,7 @@ def _is_small(collection: Collection) -> bool:
 
 
 def _is_long(collection: Collection) -> bool:
-    """Return whether it is large, or has a few long elements."""
+    """Return whether a collection is divided into sections, or has a few very long elements."""
     size = 0
     for part in collection.parts.values():
         if part.cells.is_divided:

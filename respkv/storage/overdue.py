@@ -1,10 +1,10 @@
-"""Counts the collections that have expired and cannot be deleted yet, because a replica is away. Pure.
+"""Counts the collections that have expired but cannot be deleted yet, because a replica is down. Pure.
 
 Clients do not see such *overdue* keys, so DBSIZE leaves them out. They may wait for days, and may be unloaded to the
 tables meanwhile. A hash is also overdue once all its fields have expired.
 
 Rule 1: `Expiry` adds the keys that are in memory. A key is no longer counted once its record changes.
-Rule 2: of the keys that are only in the tables, exactly those are counted that expired before `before_ms`. So `Expiry`
+Rule 2: Of the keys that are only in the tables, exactly those that expired before `before_ms` are counted. So `Expiry`
 raises `before_ms` only after it has loaded the keys that expired before the new time.
 """
 
@@ -26,16 +26,16 @@ class Overdue:
 
     def __init__(self, *, partitions_count: int) -> None:
         self.counts: list[int] = [0] * partitions_count
-        """How many each partition has, in memory or in the tables."""
+        """How many overdue keys each partition has, in memory or in the tables."""
         self._keys: dict[int, dict[bytes, int]] = {}
-        """Those in memory by partition, with their sizes."""
+        """The overdue keys in memory, by partition, with their sizes."""
         self._dropped: list[int] = [0] * partitions_count
         self.memory_bytes = 0
         self.dropped_bytes = 0
         """The approximate size of the overdue keys that are only in the tables. These are called *dropped* here."""
         self.before_ms = 0
         self.waiting: set[int] = set()
-        """The partitions whose overdue keys wait for a replica. Meanwhile no timetable lists the dropped ones."""
+        """The partitions whose overdue keys wait for a replica. Meanwhile their dropped keys are in no timetable."""
 
     def in_memory(self, partition: int) -> dict[bytes, int]:
         return self._keys.get(partition, _NO_KEYS)
@@ -66,13 +66,13 @@ class Overdue:
         return True
 
     def add_dropped(self, partition: int, size: int) -> None:
-        """Count a record that is only in the tables. `covers` must be true of it."""
+        """Count an overdue record that is only in the tables. `covers` must return True for it."""
         self._dropped[partition] += 1
         self.counts[partition] += 1
         self.dropped_bytes += size
 
     def load(self, partition: int, key: bytes, size: int) -> None:
-        """Note that a record was loaded into memory. `covers` must be true of it."""
+        """Note that an overdue record was loaded into memory. `covers` must return True for it."""
         if self._dropped[partition]:
             self._dropped[partition] -= 1
             self.counts[partition] -= 1

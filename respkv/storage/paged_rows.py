@@ -1,16 +1,19 @@
-"""Large collections in the tables, from format 8 on. Pure.
+"""The layout of large collections in the tables (RocksDB), from format 8 on. Pure.
+
+A large collection is a copy-on-write tree of rows. The root lists pages. A page lists sections, which hold cells, or
+blocks, which hold members in sorted order. Pages, sections and blocks are all called *units*.
 
     partition, key              the *root*: the identity, `ROOT_MARK`, its number, the length of all cells, and a
                                 `Root`, which lists the pages
     UNITS_PARTITION, number     a page, which lists sections or blocks; a section; or a block of an order
 
 A freeze writes the changed units under new numbers, then the root, and then deletes the rows that only the old root
-had. The tables keep a prefix of all writes, so they have one whole state of the collection wherever a crash comes.
+had. After a crash the tables hold a prefix of all writes, so they always have one complete state of the collection.
 `dropped_rows` removes what a crash has left over.
 
-Rule 1: A number is never used again, not even after a crash.
-Rule 2: Which rows to delete follows from the old root in the tables. So whoever sees a root when its key enters
-memory tells `StoredCollections.note_root`, and the key is never written or deleted in another way than by a freeze.
+Rule 1: A row number is never reused, not even after a crash.
+Rule 2: The old root in the tables determines which rows to delete. So code that finds a root when it loads a key must
+call `StoredCollections.note_root`, and only a freeze may write or delete that key's row.
 """
 
 from __future__ import annotations
@@ -35,9 +38,11 @@ ROOT_MARK: Final = 0xC1
 _HEAD: Final = struct.Struct(">BQQ")
 
 Listing = tuple[bytes, list[bytes], list[Summary]]
-"""A directory: nothing, its bounds and its pages. If it is not divided: its packed unit, no bounds, and that unit."""
+"""One directory as stored in a root. Divided: (b"", its bounds, the summaries of its pages). Not divided: (its only
+unit, packed; no bounds; the summary of that unit)."""
 Root = tuple[dict[int, tuple[list[Listing], bytes]], list[tuple[int, bytes, bytes]]]
-"""For each type its `Part.directories` and the state of its orders; and what was removed early."""
+"""For each type, its `Part.directories` and the state of its orders; then the removals that arrived before their
+elements (`Collection.removed_early`)."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Root).decode
@@ -51,12 +56,12 @@ def is_root(record: bytes) -> bool:
 
 
 def root_number(record: bytes | None) -> int:
-    """Return the number that tells a root from all others, or 0 if the row is no root. Its new units follow it."""
+    """Return the unique number of a root, or 0 if the row is not a root. Its new units have the following numbers."""
     return stamp_at(record, context_end(record) + 1) if record is not None and is_root(record) else 0
 
 
 def cells_bytes(root: bytes) -> int:
-    """Return `Collection.packed_bytes`."""
+    """Return the packed size of all cells of a root's collection (`Collection.packed_bytes`)."""
     return stamp_at(root, context_end(root) + 9)
 
 
@@ -100,7 +105,7 @@ def open_root(root: bytes, cache: SectionCache) -> Collection:
 
 
 def whole_record(root: bytes, read: ReadRow) -> bytes:
-    """Return the record of a root with all elements, however many they are."""
+    """Return the record of a root with all elements, however many there are."""
     cache = SectionCache()
     cache.connect(read)
     return open_root(root, cache).pack()
@@ -118,7 +123,7 @@ def _restore(directory: Directory, listing: Listing, cache: SectionCache) -> Non
 
 
 class NextRoot:
-    """A collection as a freeze has found it. The collection may change while its rows are written."""
+    """A snapshot of a large collection for a freeze to write. The collection may change while its rows are written."""
 
     def __init__(self, collection: Collection, cache: SectionCache, *, number: int) -> None:
         """The units that are not stored yet get the numbers after `number`."""
@@ -131,7 +136,7 @@ class NextRoot:
         self.pages: set[int] = set()
         """The numbers of all pages."""
         self.kept: set[int] = set()
-        """The numbers of the units that new pages have taken over from old ones."""
+        """The numbers of the unchanged units that new pages still list."""
         for kind, part in collection.parts.items():
             shared = [(directory.only, directory.share()) for directory in part.directories()]
             self._parts[kind] = shared, part.pack_order_state()

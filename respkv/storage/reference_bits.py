@@ -1,9 +1,9 @@
-"""Which records in memory requests have used, so that others are unloaded first. Pure.
+"""Marks the records that requests have used recently, so that other records are unloaded first. Pure.
 
-This is the CLOCK algorithm: unloading clears the bit of a record and spares it until its next round. The stamp of a
-record chooses its bit, because hashing the key made a pipelined GET cost 25% more. So a new version begins with its bit
-clear, but it stays in memory anyway until the tables have it. If two records share a bit, one of them may be unloaded
-too early or too late, which does no harm.
+This is the CLOCK algorithm: unloading clears the bit of a used record and spares it until the next round. The bit is
+selected by the record's stamp, because hashing the key made a pipelined GET cost 25% more. So a new version begins with
+its bit clear, but it stays in memory anyway until the tables have it. If two records share a bit, one of them may be
+unloaded too early or too late, which does no harm.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ RECORD_BYTES_PER_BIT: Final = 64
 """There is one bit, kept in a byte, for this much of `maxmemory`. That is about three bits for a very short record."""
 BITS_MAX: Final = 1 << 25
 _SCATTER: Final = 0x1E3779B1
-"""Puts the stamps of successive milliseconds far apart. Those of one millisecond lie side by side."""
+"""A multiplier that puts the bits of successive milliseconds far apart. The bits of one millisecond are adjacent."""
 
 
 class ReferenceBits:
@@ -53,5 +53,5 @@ class ReferenceBits:
     def _place(self, record: bytes) -> int:
         at_ms: int = read_u32_be(record, 2)
         counter: int = read_u16_be(record, 6)
-        # Compiled code multiplies without making objects only below 2 ** 30.
+        # Compiled code multiplies without allocating an integer object only if the factors are below 2 ** 30.
         return ((at_ms & 0xFFFFFFF) * _SCATTER + counter) % self._count

@@ -2,8 +2,8 @@
 
 While memory has all records, a missing key does not exist, and no request reads the tables. That ends when the first
 record is unloaded, because `maxmemory` is reached or because dead keys (tombstones, and collections that have expired)
-take too much room. From then on a missing key is looked up in the tables. They keep the row of a deleted key until the
-next freeze, so memory needs an empty entry for that key, or the old value would come back.
+take too much room. From then on a missing key is looked up in the tables. The tables keep the row of a deleted key
+until the next freeze, so memory needs an empty entry for that key, or the old value would come back.
 
     state                               bounded  resident  has_all_values
     no limit                            no       yes       yes
@@ -13,15 +13,15 @@ next freeze, so memory needs an empty entry for that key, or the old value would
     some rows are unread                yes      no        no
 
 `unloads_dead` can be set in each state but the first. This class chooses the victims, and the store removes them.
-Rows are *unread* after a start, until the survey has reached them (`node.upkeep.table_survey`).
+Rows are *unread* until the *survey*, a background scan after a start, has reached them (`node.upkeep.table_survey`).
 
 Rule 1: Only this class assigns its fields. Requests read them directly, because a call would slow down each command.
-Rule 2: An unbounded store makes no entries for deleted keys. So before the first record is unloaded, the store adds
-them to each partition (`take_unchecked`).
+Rule 2: An unbounded store keeps no empty entries for deleted keys. So before the first record is unloaded, the store
+adds those entries to each partition (`take_unchecked`).
 Rule 3: Lifting the limit loads nothing. The store stays bounded as long as any record is only in the tables.
-Rule 4: These stay in memory: records that the tables lack or that a request waits for, the records of hidden
+Rule 4: The following stay in memory: records that the tables lack or that a request waits for, the records of hidden
 partitions, and large collections before format 8.
-Rule 5: Counts and hash trees cover the keys in memory, and the rows that are not unread.
+Rule 5: Counts and hash trees cover the keys in memory, and the rows that the survey has already read.
 """
 
 from __future__ import annotations
@@ -42,13 +42,14 @@ from respkv.storage.reference_bits import ReferenceBits
 from respkv.versions.records import ABSENT, STAMP_BYTES, holds_value
 
 ABSENT_KEYS_MAX: Final = 1 << 16
-"""How many keys are remembered not to exist, in addition to those that the tables may still have."""
+"""The size of the negative cache: how many keys are remembered not to exist. Deleted keys whose rows may still be in
+the tables do not count."""
 ABSENT_BYTES_MAX: Final = 2 << 20
-"""Long keys are remembered up to this total length."""
+"""The limit on the total length of the keys in the negative cache."""
 SPARING_SHARE: Final = 8
-"""Recently used records are unloaded like others while memory exceeds its limit by more than this part of it."""
+"""While memory exceeds its limit by more than `limit // SPARING_SHARE`, recently used records are unloaded too."""
 SURVEY_SHARE: Final = 8
-"""Once some records do not fit, the survey leaves this part of the limit free, so that its rows displace no others."""
+"""Once some records do not fit, the survey leaves `limit // SURVEY_SHARE` free, so that its rows displace no others."""
 
 
 class Residency:
@@ -77,14 +78,15 @@ class Residency:
         self.unloads_dead = False
         """Whether dead keys may leave memory even without `maxmemory` (see `node.upkeep.dead_keys`)."""
         self.has_unloaded_values = False
-        """Whether the limit has kept or taken some value out of memory. Otherwise the survey may still bring in all."""
+        """Whether the limit has forced some live value to be only on disk. If not, the survey may still load all."""
         self._has_unloaded = False
         self.unread: dict[int, int] = {}
-        """The partitions that the survey has not finished, each with the hash from which on its rows are unread."""
+        """The partitions that the survey has not finished, each with the first key hash that it has not read."""
         self._unread_sizes: dict[int, tuple[int, int, int]] = {}
-        """Estimates of their unread rows: how many there are, how many have a value, and what those take in memory."""
+        """For each partition in `unread`, estimates of its unread rows: their number, how many have a value, and the
+        memory that those values would take."""
         self._newest_rows: list[bytes] = [ABSENT] * layout.count
-        """For each partition, a stamp that no record exceeds which is only in the tables."""
+        """For each partition, an upper bound on the stamps of the records that are only in the tables."""
         self.reference_bits = ReferenceBits()
         self._checked_count = 0
         """How many partitions have entries for the keys that were deleted before the store was bounded (rule 2)."""
@@ -119,13 +121,13 @@ class Residency:
         self.bound(memory_bytes_max)
 
     def take_unchecked(self) -> int:
-        """Return the next partition whose deleted keys the store must give entries now (rule 2)."""
+        """Return the next partition in which the store must add empty entries for its deleted keys (rule 2)."""
         assert not self.is_prepared(), "all partitions have been checked"
         self._checked_count += 1
         return self._checked_count - 1
 
     def is_prepared(self) -> bool:
-        """Return whether each deleted key has its entry, so that records can be unloaded (rule 2)."""
+        """Return whether each deleted key has its empty entry, so that records can be unloaded (rule 2)."""
         return not self.resident or self._checked_count == self._layout.count
 
     def note_unloaded(self, *, only_dead: bool = False) -> None:
@@ -140,7 +142,7 @@ class Residency:
             self._newest_rows[partition] = record[:STAMP_BYTES]
 
     def may_have_rows(self, partition: int, *, flush_stamp: bytes) -> bool:
-        """Return whether a record that is only in the tables may have outlived a flush."""
+        """Return whether a record that is only in the tables may be newer than a flush."""
         return not self.resident and self._newest_rows[partition] >= flush_stamp
 
     def note_resident(self) -> None:
@@ -176,16 +178,16 @@ class Residency:
         self._derive()
 
     def note_newest_row(self, stamp: bytes) -> None:
-        """Note the newest stamp in the tables of a node that starts."""
+        """Note the newest stamp in the tables, at startup."""
         for partition in self.unread:
             self.note_row(partition, stamp)
 
     def advance_survey(self, partition: int, next_hash: int, *, rows_count: int, keys_count: int, size: int) -> None:
-        """Note that the survey has read a partition up to a hash. The other arguments describe its last piece."""
+        """Note that the survey has read a partition up to a hash. The other arguments describe its last batch."""
         ratio = (HASH_MAX - next_hash) / max(next_hash - self.unread[partition], 1)
         self.unread[partition] = next_hash
         if rows_count:
-            # Keys are spread evenly over the hashes.
+            # Extrapolate: keys are distributed evenly over the hashes.
             self._unread_sizes[partition] = int(rows_count * ratio), int(keys_count * ratio), int(size * ratio)
 
     def end_survey(self, partition: int) -> None:
@@ -210,13 +212,13 @@ class Residency:
         return sum([sizes[0] for sizes in self._unread_sizes.values()])
 
     def unread_keys_count(self, partition: int) -> int:
-        """Return about how many keys a partition has beyond its count. Unlike `unread_size`, this may be 0."""
+        """Estimate how many keys of a partition are not counted yet. Unlike `unread_size`, this may return 0."""
         return self._unread_sizes.get(partition, (0, 0, 0))[1]
 
     def unread_size(self, partitions: range) -> tuple[int, int]:
-        """Return about how many keys some partitions have beyond their counts, and how many bytes.
+        """Estimate how many keys and bytes of some partitions are not counted yet.
 
-        Each unread partition is said to have a key, so that nobody takes it for empty.
+        Each unread partition counts as at least one key, so that it is not mistaken for empty.
         """
         keys_count = size = 0
         for partition in self.unread:
@@ -232,13 +234,13 @@ class Residency:
         return len(record) > 0 and (not holds_value(record) or self._key_counts.overdue.covers(key, record))
 
     def is_on_its_way(self, partition: int, key: bytes) -> bool:
-        """Return whether the tables may lack what memory holds of a key."""
+        """Return whether a key is dirty: the tables may lack its latest change."""
         return self._dirty.has(partition, key, self._shards[partition])
 
     def next_filled(self, partition: int) -> int:
         """Return the next partition that has records in memory, or the same one if no other has any.
 
-        The latter takes a look at all partitions, so callers do not repeat it. It happens when indexes fill the memory.
+        The second case checks all partitions, so callers do not repeat the call. It happens when indexes fill memory.
         """
         shards = self._shards
         for _ in range(len(shards)):
@@ -248,9 +250,9 @@ class Residency:
         return partition
 
     def candidates(self, *, used_bytes: int, memory_bytes_max: int) -> Iterator[tuple[int, Iterator[bytes]]]:
-        """Yield one partition after another without end, each with its keys that have not been used recently.
+        """Yield partitions in an endless cycle, each with its keys that have not been used recently.
 
-        This is the hand of the CLOCK algorithm (see `reference_bits`). The next call goes on where this one has ended.
+        This is the hand of the CLOCK algorithm (see `reference_bits`). The next call continues where this one stopped.
         """
         spared_until, has_others = self.reference_bits.cleared_total, True
         if used_bytes <= memory_bytes_max + memory_bytes_max // SPARING_SHARE:
@@ -267,7 +269,7 @@ class Residency:
                 yield key
 
     def dead_candidates(self, partition: int, keys: Iterable[bytes]) -> list[bytes]:
-        """Return the dead ones of these keys, each once. Returns none while dead keys may not leave memory."""
+        """Return the dead keys among `keys`, each once. Returns none while dead keys may not leave memory."""
         if not self.unloads_dead or not self.is_prepared():
             return []
         shard = self._shards[partition]
@@ -276,11 +278,11 @@ class Residency:
     def victims(
         self, partition: int, candidates: Iterable[bytes], *, keep: Container[bytes], count_max: int
     ) -> list[bytes]:
-        """Return the first candidates that may leave memory (rule 4). `keep` has the keys that requests wait for."""
+        """Return the first `count_max` candidates that may leave memory. `keep` has the keys that requests wait for."""
         if self._layout.is_hidden(partition):
             return []
         victims: list[bytes] = []
-        for key in candidates:  # Compiled, a generator expression would go through all keys.
+        for key in candidates:  # When compiled, a generator expression would consume all keys.
             if len(victims) >= count_max:
                 break
             if not (self.is_on_its_way(partition, key) or key in keep or self._elements.must_stay(key)):
@@ -288,17 +290,17 @@ class Residency:
         assert not victims or self.is_prepared(), "rule 2: deleted keys have entries before a record is unloaded"
         return victims
 
-    # --- the entries of keys that do not exist. Clients can delete or ask for any number of keys, so these are limited.
+    # --- the negative cache. Clients can delete or ask for any number of keys, so its size is limited.
 
     def note_absent(self, partition: int, key: bytes) -> None:
         """Note that a load has found no row of a key."""
         self._newly_absent.append((partition, key))
 
     def queue_absent(self) -> int:
-        """Queue the keys of `note_absent` that still do not exist, and return their number.
+        """Queue the keys from `note_absent` that still do not exist, and return their number.
 
-        Most were loaded in order to be written. Finding that out is much cheaper now than at the front of the queue,
-        when the processor's cache no longer has them.
+        Most were loaded in order to be written. Checking that is much cheaper now than when they reach the front of the
+        queue and are no longer in the CPU cache.
         """
         if not self._newly_absent:
             return 0
@@ -319,9 +321,9 @@ class Residency:
         return max(count - kept_count, 0)
 
     def take_oldest_absent(self, *, keep: Container[bytes]) -> tuple[int, bytes] | None:
-        """Return the partition and key of the oldest entry, for the store to remove.
+        """Return the partition and key of the oldest empty entry, for the store to remove.
 
-        Returns None if the key exists by now, or if its entry is still needed. Such an entry becomes the newest.
+        Returns None if the key exists by now, or if its entry is still needed. A needed entry is queued again.
         """
         partition, key = self._absent.popleft()
         self._absent_bytes -= len(key)

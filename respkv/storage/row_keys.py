@@ -12,14 +12,14 @@ KEY_AT: Final = 10
 
 
 def row_key(partition: int, key: bytes) -> bytes:
-    """`partition` is its number in the tables (see `freeze.in_tables`).
+    """Return the RocksDB key of a row. `partition` is its number in the tables (see `freeze.in_tables`).
 
-    The key of a unit is a number that only rises. It also stands in for the hash, so that new units are appended and
-    compactions seldom rewrite the old ones.
+    The key of a unit of a large collection is an increasing number. It is also used in place of the hash, so that new
+    units are appended and compactions seldom rewrite the old ones.
     """
     return partition.to_bytes(2, "big") + (key if partition == UNITS_PARTITION else xxh64_digest(key)) + key
 
 
 def number_key(number: int) -> bytes:
-    """Return the key of a row that has a number."""
+    """Return the key of a numbered row, such as a unit of a large collection."""
     return number.to_bytes(8, "big")

@@ -1,10 +1,14 @@
-"""The stored sections, blocks and pages that are in memory. Pure: it is given the function that reads a row.
+"""A cache of the parts of large collections that are on disk. Pure: it is given the function that reads a row.
+
+A large collection is stored as many rows, called *units*: sections, blocks and pages (see `paged_rows`). A command
+reads the units that it needs synchronously, through this cache. The CLOCK algorithm chooses which units to unload.
 
 Rule 1: A unit is read within the turn in which it is needed. No command is undone or run again for it.
-Rule 2: A unit may leave memory only when the freeze that has stored it has ended. Until then the tables may lack it.
-Rule 3: A failed read ends the process at once. The command that has asked may be half done.
-Rule 4: A turn reads only a limited amount. After that, requests for large collections wait in `LoadQueue`, so that a
-slow disk delays neither other requests nor gossip. They also wait while the tables are behind with changed sections.
+Rule 2: A unit may leave memory only after the freeze that writes it has ended. Until then the tables may lack it.
+Rule 3: A failed read ends the process at once, because the command that needed the unit may be half done.
+Rule 4: Each turn has a budget for reads. Once it is spent, requests for large collections wait in `LoadQueue`, so that
+a slow disk delays neither other requests nor gossip. They also wait while too many changed sections are not yet on
+disk.
 """
 
 from __future__ import annotations
@@ -22,12 +26,12 @@ ReadRow = Callable[[int, bytes], bytes | None]
 """Takes the number of a partition in the tables, and a key. It may wait for the disk, and raises StorageError."""
 
 READS_PER_TURN = 128
-"""It is not `Final`, because the simulator changes it in compiled files, too."""
+"""Not `Final`, so that the simulator can change it in compiled code too."""
 BYTES_PER_READ: Final = 32 << 10
-"""A longer row counts as several reads."""
+"""A row counts as one more read for every this many bytes."""
 READ_S_PER_TURN: Final = 0.01
 ROOM_BYTES_MIN: Final = 1 << 20
-"""Changed sections leave this much room to stored ones. Otherwise a command would read the same units again."""
+"""Changed sections never shrink the cache below this size. Otherwise a command would reread the same units."""
 
 
 def _no_time() -> float:
@@ -35,7 +39,7 @@ def _no_time() -> float:
 
 
 def _go_on(_: StorageError) -> None:
-    """Let the caller handle the error. That is right for a start, and for tools."""
+    """Do nothing, so that the error is raised to the caller. This default suits startup and tools."""
 
 
 class SectionCache(Account):
@@ -63,23 +67,23 @@ class SectionCache(Account):
         self._clock: Callable[[], float] = _no_time
         self._on_failure: Callable[[StorageError], None] = _go_on
         self._written: OrderedDict[Unit, None] = OrderedDict()
-        """The units that may leave, in the order in which the hand of the CLOCK algorithm meets them."""
+        """The units that may be unloaded, in the order in which the hand of the CLOCK algorithm meets them."""
         self._writing: list[Unit] = []
         self.bytes_max = 0
-        """Above this, a read makes other units leave at once. So a command that walks all sections needs no more."""
+        """Above this size, a read unloads other units at once. So even a command that walks all sections fits."""
         self._reads_count = 0
         self._read_s = 0.0
         self.is_behind = False
         """Whether changed sections fill memory, because a freeze has yet to store them."""
         self.is_spent = False
-        """Whether requests for large collections have to wait (rule 4)."""
+        """Whether requests for large collections must wait: this turn's read budget is spent, or `is_behind`."""
         self.reads_total = self.read_bytes_total = self.unloaded_total = 0
 
     def connect(self, read: ReadRow) -> None:
         self._read = read
 
     def guard(self, *, clock: Callable[[], float], on_failure: Callable[[StorageError], None]) -> None:
-        """Limit the time that the reads of a turn take. `on_failure` must not return (rule 3)."""
+        """Set the clock that limits the read time per turn, and the handler of failed reads, which must not return."""
         self._clock, self._on_failure = clock, on_failure
 
     @property
@@ -87,7 +91,7 @@ class SectionCache(Account):
         return self._read is not None
 
     def row(self, partition: int, key: bytes) -> bytes | None:
-        """Read any row, outside the limits of a turn."""
+        """Read any row, without charging the turn's budget."""
         assert self._read is not None
         try:
             return self._read(partition, key)
@@ -124,7 +128,7 @@ class SectionCache(Account):
             self._written[unit] = None
 
     def note_copy(self, size: int) -> None:
-        """Give the room of stored units to changed ones, because one command can change thousands."""
+        """Shrink the cache to make room for a changed unit, because one command can change thousands."""
         if self.bytes_max > ROOM_BYTES_MIN:
             self.bytes_max = max(self.bytes_max - size, ROOM_BYTES_MIN)
             if self.used_bytes > self.bytes_max:
@@ -142,7 +146,7 @@ class SectionCache(Account):
         unit.counted_bytes = 0
 
     def take_over(self, unit: Unit, row: int) -> None:
-        """Note that the present freeze will store a unit."""
+        """Note that the current freeze will write a unit, under the number `row`."""
         assert unit.account is not None
         assert not unit.is_stored
         unit.account.release(unit)
@@ -151,18 +155,19 @@ class SectionCache(Account):
         self._writing.append(unit)
 
     def written_out(self) -> None:
-        """Note that the freeze has ended (rule 2)."""
+        """Note that the freeze has ended, so the units that it wrote may be unloaded (rule 2)."""
         for unit in self._writing:
             if unit.is_dropped:
                 self._leave(unit)
             else:
-                # Writing it was no use. Otherwise a backlog would displace the sections that commands read.
+                # Being written does not count as a use. Otherwise a backlog of writes would displace the sections that
+                # commands read.
                 unit.is_used = False
                 self._written[unit] = None
         self._writing = []
 
     def unload(self, size: int) -> int:
-        """Let units leave that were not used recently, until this many bytes are free. Returns how many are."""
+        """Unload units that were not used recently, until `size` bytes are freed. Returns how many bytes were freed."""
         written, used_before = self._written, self.used_bytes
         while written and used_before - self.used_bytes < size:
             unit: Unit = written.popitem(last=False)[0]

@@ -1,15 +1,15 @@
-"""Large collections in the tables before format 8: a row for each section of their cells. Pure.
+"""The layout of large collections in the tables before format 8: one row for each section of cells. Pure.
 
-Such a collection stays in memory as a whole. `paged_rows` has the present layout. Long scripts get their copies of
-large collections in this one.
+Such a collection stays in memory as a whole. `paged_rows` has the current layout. This layout is also used to send
+copies of large collections to long-running scripts.
 
     partition, key                                  the identity, and for each section: where it begins,
                                                     how many cells it has, its number
     partition + SECTIONS_PARTITION, number + key    the cells of one section
 
-Rule: A section that has changed gets a new row. After these rows the key's own row is written, which refers to them,
-and only then those that it does not mention any more are deleted. So the tables have one whole state of the collection,
-wherever a crash interrupts this.
+Rule: A changed section gets a new row. The new rows are written first, then the key's own row, which refers to them.
+Only then are the rows deleted that it no longer refers to. So after a crash at any point, the tables have one complete
+state of the collection.
 """
 
 from __future__ import annotations
@@ -55,9 +55,9 @@ def refers_to_rows(record: bytes) -> bool:
 
 
 def write_sections(partition: int, key: bytes, collection: Collection, numbers: set[int]) -> Iterator[Row]:
-    """Yield what brings the tables to the present state of a collection.
+    """Yield the writes and deletions that bring the tables to the current state of a collection.
 
-    `numbers` are its rows, and are kept up to date.
+    `numbers` has the numbers of its section rows, and is updated in place.
     """
     number = max(numbers, default=0)
     changed: list[Section] = []
@@ -89,7 +89,7 @@ def delete_sections(partition: int, key: bytes, numbers: set[int]) -> Iterator[R
 
 
 def outline_of(collection: Collection) -> tuple[bytes, list[Section]]:
-    """Return a record that refers to the sections of a collection, and these sections. Their numbers begin with 1."""
+    """Return a record that refers to the sections of a collection, and the sections. They are numbered from 1."""
     found: list[Section] = []
     listed: dict[int, list[tuple[bytes, int, bytes]]] = {}
     for kind, part in collection.parts.items():
@@ -101,20 +101,20 @@ def outline_of(collection: Collection) -> tuple[bytes, list[Section]]:
 
 
 def sections_count(record: bytes) -> int:
-    """Return to how many rows a record refers."""
+    """Return how many section rows a record refers to."""
     return sum([len(listed) for listed in _decode(record[context_end(record) :])[0].values()])
 
 
 def section_numbers(record: bytes) -> list[int]:
-    """Return the numbers of these rows."""
+    """Return the numbers of the section rows that a record refers to."""
     parts = _decode(record[context_end(record) :])[0]
     return [int.from_bytes(number, "big") for listed in parts.values() for _, _, number in listed]
 
 
 def read_sections(record: bytes, rows: Mapping[int, bytes], *, ranks: bool = True) -> Collection | None:
-    """Return the collection that a record refers to, or None if rows of it are missing.
+    """Return the collection that a record refers to, or None if some of its rows are missing.
 
-    Without `ranks`, the caller has to build the order of each part before it is changed.
+    Without `ranks`, the caller has to build the order of each part before changing it.
     """
     end = context_end(record)
     parts, gone = _decode(record[end:])

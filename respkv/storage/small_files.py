@@ -1,4 +1,4 @@
-"""The names of the small files about a node's data. They are in the folder `state` of its directory. Pure."""
+"""The names of the small files that describe a node's data. They are in `state/` in the data directory. Pure."""
 
 from __future__ import annotations
 
@@ -7,25 +7,25 @@ from typing import Final
 FORMAT_NAME: Final = "format"
 """The format of the directory, as a decimal number. Directories of release 0.1.0 lack it."""
 COMPLETE_NAME: Final = "complete"
-"""This node has all data that it acknowledged. Only the existence of the file matters."""
+"""Exists if this node has all data that it acknowledged. The content does not matter."""
 LOG_BEGUN_NAME: Final = "log-begun"
-"""There must be a log. Without this file a missing log is no damage."""
+"""Exists once a commit log was created. Without this file, a missing log does not count as damage."""
 TABLES_DAMAGED_NAME: Final = "tables-damaged"
-"""The next start has to rebuild the tables. The content is the error that a running node met."""
+"""Exists if the next start has to rebuild the tables. The content is the error that revealed the damage."""
 DAMAGE_KNOWN_NAME: Final = "damage-known"
 """Damage in log segments that still exist, one line each. An earlier start reported it and deleted `complete`."""
 INODE_NAME: Final = "inode"
-"""The inode number of the directory's lock, by which releases up to 0.5.0 notice most copies."""
+"""The inode number of the directory's lock file. Releases up to 0.5.0 use it to detect most copies."""
 IDENTITY_NAME: Final = "identity"
-"""What tells the directory from its copies: a `DirectoryIdentity` as JSON."""
+"""A `DirectoryIdentity` as JSON, which distinguishes the directory from its copies."""
 COPIED_NAME: Final = "copied"
-"""Unless it is empty: the directory is a copy, and may lack what the original has acknowledged since."""
+"""If not empty, the directory is a copy, and may lack writes that the original has acknowledged since."""
 COPY: Final = b"1"
 OUTDATED_COPY: Final = b"outdated"
-"""In `copied`: another member has confirmed that the original went on after the copy was made."""
+"""The content of `copied` once another member has confirmed that the original kept running after the copy."""
 LOSSES_NAME: Final = "losses"
-"""Damage that a start found outside of the log, one line each. The first start that goes on in spite of it deletes the
-file."""
+"""Damage that a start found outside of the log, one line each. The first start that continues despite the damage
+deletes the file."""
 
 
 def encode_format(number: int) -> bytes:

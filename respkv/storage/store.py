@@ -7,18 +7,18 @@ same call updates what is derived from records: the counts of keys, the hash tre
 keys. The caller appends the write to the commit log. From time to time a freeze writes the dirty keys to the tables.
 After that their records may leave memory, and `residency` chooses which ones do.
 
-`store_loading`, `store_unloading` and `store_flushing` have the work that concerns many keys, or the tables.
+`store_loading`, `store_unloading` and `store_flushing` do the work that involves many keys or the tables.
 
 Rule 1: A record is merged only into a key that is in memory or known to be absent. The caller loads other keys from the
 tables first (`store_loading`), so an older version never hides or replaces a newer one.
 Rule 2: A record stays in memory until the tables have it. Unloading it from memory never deletes data.
 Rule 3: Each partition has its own dictionary, so that resizing, copying or freeing one takes far less than a
 millisecond.
-Rule 4: Only this class changes the dictionaries, and only it and those three files change its other fields. Others read
-records through methods, except for the coordinator's path of plain GETs.
-Rule 5: The dictionaries hold packed collections whole. Of an open one they hold the identity only, and `elements` has
-the rest.
-Rule 6: A method that changes what a key holds tells `feed`.
+Rule 4: Only this class changes the dictionaries. Only this class and the three `store_*` files change its other fields.
+Other code reads records through methods, except for the coordinator's fast path for plain GETs.
+Rule 5: The dictionaries hold a packed (serialized) collection whole. For an open (deserialized) collection they hold
+only its identity, which is the record without the elements. `elements` has the rest.
+Rule 6: A method that changes what a key holds reports the change to `feed`.
 Rule 7: A merge does not bring back a value that has expired here, although other replicas may still have it. It would
 expire again, and be counted and published again.
 """
@@ -83,14 +83,14 @@ class Store:
         self.layout = Layout(ring_size)
         count = self.layout.count
         self.flush_stamps: list[bytes] = [ABSENT] * count
-        """For each partition a stamp (8 bytes), or nothing. Records below it do not exist: FLUSHDB or FLUSHALL removed
-        them. Memory may hold some until they are swept."""
+        """For each partition, the stamp (8 bytes) of its last FLUSHDB or FLUSHALL, or ABSENT. Older records count as
+        deleted, although memory may hold some until they are swept."""
         self.has_flush_stamp = False
-        """Whether any partition has one."""
+        """Whether any partition has a flush stamp."""
         self.set_flush_stamps(flush_stamps or {})
         self._peak_bytes = 0
         self.shards: list[dict[bytes, bytes]] = [{} for _ in range(count)]
-        """The list is never replaced, because `residency` reads it too."""
+        """The records of each partition, by key. The list is never replaced, because `residency` reads it too."""
         self.garbage = Garbage()
         self.elements = OpenCollections(self.garbage, partitions_count=count)
         self.newest = ABSENT
@@ -108,49 +108,49 @@ class Store:
             self.layout, self.shards, dirty=self.dirty, elements=self.elements, key_counts=self.key_counts
         )
         self.overwritten: list[Overwritten] = []
-        """The merges of `take_in` into a value that had expired when the merged record was written."""
+        """The merges in which `take_in` overwrote a value that had already expired when the new record was written."""
         self._notes_overwritten = False
         self._expired_until_ms = 0
         self.reaped_below = ABSENT
-        """All tombstones that were deleted have stamps (8 bytes) below this. An older write of an absent key might undo
-        a deletion."""
+        """All purged tombstones had stamps (8 bytes) below this one. An older write to an absent key might undo a
+        deletion."""
         self._record_bytes = 0
-        """What the dictionaries take."""
+        """The memory that the dictionaries in `shards` use."""
         self.removals: list[int] = [0] * count
-        """How often keys were removed from each dictionary. As long as this stays the same, new keys are only
-        appended."""
+        """How many keys were removed from each dictionary. While the count stays the same, keys are only appended."""
         self.merges_total = 0
         self.step_size = FREED_PER_TURN
-        """How many entries a turn frees or unloads at once (see `size_steps`)."""
+        """How many entries one turn may free or unload (see `size_steps`)."""
         self._noted_seen = 0
         self._partitions_dropped: set[int] = set()
         self.unswept: dict[int, None] = {}
-        """The partitions that were flushed, and wait for `store_flushing.sweep`."""
+        """The partitions that were flushed and still wait for `store_flushing.sweep`."""
         self.may_have_flushed_roots = False
-        """Whether the tables may have large collections that a flush has removed, and that the purge has yet to find.
-        The store must not become resident then, because it would overwrite their roots unread."""
+        """Whether the tables may hold flushed large collections that the purge has not found yet. Until it has, the
+        store must not become resident: it would overwrite their root rows without reading them, and leak their
+        sections."""
 
     def partition(self, key: bytes) -> int:
         return self.layout.partition(key)
 
     def get(self, key: bytes) -> bytes:
-        """The record of a key that is in memory or known to be absent. Of a collection, this is its identity."""
+        """Return the record of a key that is in memory or known to be absent. For a collection, return its identity."""
         record = self.held(self.layout.partition(key), key)
         return record[: context_end(record)] if is_collection(record) else record
 
     def held(self, partition: int, key: bytes) -> bytes:
-        """What the dictionaries hold of a key. It has the elements of a collection unless that is open."""
+        """Return the in-memory record of a key, or ABSENT if it was flushed. An open collection lacks its elements."""
         record = self.shards[partition].get(key, ABSENT)
         return ABSENT if self.has_flush_stamp and record < self.flush_stamps[partition] else record
 
     def _flush_stamp(self, partition: int) -> bytes:
-        """Avoid the list if it has no stamp. An item of so long a list is seldom in the processor's cache."""
+        """Return the flush stamp. Skips the list if nothing was flushed, because the lookup is a CPU cache miss."""
         return self.flush_stamps[partition] if self.has_flush_stamp else ABSENT
 
     def packed(self, partition: int, record: bytes) -> bytes | None:
-        """The elements of a collection, given what `held` returns.
+        """Return the packed elements of a collection, given its record from `held`.
 
-        None if it is open, or has to be opened because of FLUSHALL.
+        Returns None if the collection is open, or has to be opened to apply a flush.
         """
         return record[context_end(record) :] if self.is_packed(partition, record) else None
 
@@ -159,31 +159,31 @@ class Store:
         return len(record) > context_end(record) and not (flush_stamp and floor_of(record) < flushed_floor(flush_stamp))
 
     def lowest_version(self, partition: int) -> bytes:
-        """The floor of collections that have seen everything before the last flush."""
+        """Return the floor of a collection that has seen every write before the partition's last flush."""
         flush_stamp = self.flush_stamps[partition]
         return flushed_floor(flush_stamp) if flush_stamp else NO_FLOOR
 
     def rows(self, partition: int, keys: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
-        """Those of some keys that are in memory and exist, each with what `held` returns."""
+        """Return (key, record as `held` returns it) for each of the keys that has an unflushed record in memory."""
         shard, flush_stamp = self.shards[partition], self.flush_stamps[partition]
         return [(key, record) for key in keys if (record := shard.get(key, ABSENT)) and record >= flush_stamp]
 
     def hold(self, records: dict[bytes, bytes]) -> None:
-        """Hold only these records, to read them. This store has a single partition."""
+        """Replace the contents of a read-only scratch store, which has a single partition."""
         self.shards[0] = records
 
     def get_many(self, partitions: list[int], keys: list[bytes]) -> list[bytes]:
-        """What `get` returns for keys whose partitions are known."""
+        """Return what `get` returns for each key, given the keys' partitions."""
         records = [self.held(partitions[index], key) for index, key in enumerate(keys)]
         return [record[: context_end(record)] if is_collection(record) else record for record in records]
 
     def records(self, partition: int) -> Mapping[bytes, bytes]:
-        """What the dictionary of a partition holds. Some records may lie below its flush stamp."""
+        """Return the dictionary of a partition. It may still hold records that are older than the flush stamp."""
         return self.shards[partition]
 
     @property
     def used_bytes(self) -> int:
-        """About how much memory the records, their indexes and the reaper's names take."""
+        """The approximate memory used by records, search indexes and the key names in `cold_reapable`."""
         names_bytes = self.key_counts.cold_reapable.used_bytes
         elements = self.elements
         return self._record_bytes + elements.bytes + elements.cache.used_bytes + elements.index_bytes + names_bytes
@@ -199,11 +199,11 @@ class Store:
         return sum(live[: layout.shards_start]) - sum(hidden)
 
     def may_have_keys(self) -> bool:
-        """Return whether the store has keys, or rows that the survey has not read yet."""
+        """Return whether the store has keys, or rows on disk that the startup scan has not read yet."""
         return self.keys_count() > 0 or len(self.residency.unread) > 0
 
     def live_bytes(self, partitions: Iterable[int]) -> int:
-        """What the keys with a value take in some partitions, in memory or in the tables. Tombstones do not count."""
+        """Return the size of the live keys of some partitions, in memory or on disk. Tombstones do not count."""
         self.elements.count_changed(self.partition)
         records, held, cold = self.key_counts.live_bytes, self.elements.element_bytes, self.elements.stored.cold_bytes
         return max(sum([records[partition] + held[partition] + cold[partition] for partition in partitions]), 0)
@@ -239,16 +239,19 @@ class Store:
         return old != record or record < flush_stamp
 
     def _only_restores(self, old: bytes, new: bytes) -> bool:
-        """Return whether a record differs from the present one only by values that have expired (rule 7)."""
+        """Return whether `new` differs from `old` only by expired values, which a merge must not restore (rule 7)."""
         return without_expired_value(new, self._expired_until_ms) == old
 
     def note_time(self, now_ms: int) -> None:
-        """Note the time for rule 7. It goes back with the clock, so that a value that was removed early can return."""
+        """Set the time up to which values count as expired and are not restored by a merge (rule 7).
+
+        It follows the clock backwards too, so a value that was removed too early can return.
+        """
         self._expired_until_ms = now_ms
         self.large_keys.note_time(now_ms)
 
     def take_in(self, partition: int, key: bytes, record: bytes) -> bool:
-        """Do what `merge` does, with a record that no command has made on this node as the leader of its key."""
+        """Like `merge`, for a record that was not produced by a command that this node ran as the key's leader."""
         if not self._notes_overwritten:
             return self.merge(partition, key, record)
         old = self.held(partition, key)
@@ -258,7 +261,7 @@ class Store:
         return has_lost
 
     def note_overwritten(self, *, is_on: bool) -> None:
-        """While this is on, the owner calls `take_overwritten` in each turn."""
+        """Turn recording in `overwritten` on or off. While it is on, call `take_overwritten` in each turn."""
         self._notes_overwritten = is_on
 
     def take_overwritten(self) -> list[Overwritten]:
@@ -266,7 +269,7 @@ class Store:
         return overwritten
 
     def merge_pairs(self, pairs: list[bytes]) -> list[int]:
-        """Merge [key, record, key, record, ...]. Returns the numbers of the pairs that lose to another version."""
+        """Merge [key, record, key, record, ...]. Returns the indexes of the pairs that lose to another version."""
         return self.merge_many([self.layout.partition(key) for key in pairs[::2]], pairs)
 
     def merge_many(self, partitions: list[int], pairs: list[bytes]) -> list[int]:
@@ -277,7 +280,7 @@ class Store:
         ]
 
     def merge_other(self, partition: int, key: bytes, record: bytes) -> bool:
-        """Merge two records that are not both plain.
+        """Merge a record into a key when either side may be a collection or have siblings.
 
         Returns whether `record` is plain and not the newest version afterwards.
         """
@@ -292,7 +295,7 @@ class Store:
             if outcome != MERGED:
                 self.discards.note(key, record, outcome=outcome)
             now = self.update(partition, key, collection)
-            if not was_open:  # Commands of this turn may go on to change it.
+            if not was_open:  # If it was open, commands of this turn may still be changing it.
                 self.elements.close(key, self.add_packed)
         else:
             now = without_flushed(merge(old, record), self.flush_stamps[partition])
@@ -301,7 +304,7 @@ class Store:
         return is_plain(record) and now[:VERSION_BYTES] != record[:VERSION_BYTES]
 
     def _merge_packed(self, partition: int, key: bytes, old: bytes, delta: bytes) -> bool:
-        """Merge a delta into a packed collection, or into nothing. Returns False if the collection has to be opened."""
+        """Merge a delta into a packed collection or an absent key. Returns False if that requires opening it."""
         if old and (old < self.flush_stamps[partition] or not is_collection(old) or not self.is_packed(partition, old)):
             return False
         now = after_field_write(old, delta)
@@ -315,7 +318,7 @@ class Store:
     # --- collections
 
     def open(self, partition: int, key: bytes) -> Collection:
-        """The collection of a key, to read or to change it. After a change, `update` has to follow."""
+        """Return the collection of a key, for reading or changing. Call `update` after a change."""
         record = self.held(partition, key)
         if not record:
             self.elements.forget(key)
@@ -333,7 +336,7 @@ class Store:
         return collection
 
     def add_packed(self, key: bytes, elements: bytes) -> None:
-        """Keep the elements of a collection that was closed."""
+        """Append the packed elements of a collection that was just closed to its record."""
         partition = self.layout.partition(key)
         record = self.shards[partition][key]
         assert is_identity(record), "rule 5: of an open collection, the dictionary holds only the identity"
@@ -344,7 +347,7 @@ class Store:
             self.large_keys.note(key, self.shards[partition][key])
 
     def update(self, partition: int, key: bytes, collection: Collection) -> bytes:
-        """Take over a collection that has changed. Returns its identity, or the plain record that it equals now."""
+        """Store a changed collection. Returns its identity, or the plain record that it has been reduced to."""
         record = collection.plain()
         if record is None:
             record = collection.identity()
@@ -361,16 +364,17 @@ class Store:
         return self.elements.whole(key, self.held(self.partition(key), key))
 
     def get_for_log(self, key: bytes) -> bytes:
-        """The record for an entry of the log about a key that log or tables have already.
+        """Return the record to put in a log entry for a key whose data is already in the log or the tables.
 
-        Of a large collection it tells nothing.
+        For a large collection this is the placeholder NOTHING_KNOWN.
         """
         return NOTHING_KNOWN if self.elements.is_divided(key) else self.get_whole(key)
 
     def replace(self, partition: int, key: bytes, record: bytes, *, is_alike: bool = False) -> None:
-        """Replace a record that `record` contains, or that all replicas replace.
+        """Overwrite the record of a key without merging.
 
-        `is_alike`: it exists, with the same type and expiry.
+        Either `record` includes the old record, or all replicas make the same replacement. `is_alike` means that the
+        key already exists with the same type and expiry.
         """
         old = self.shards[partition].get(key)
         if is_alike:
@@ -397,7 +401,7 @@ class Store:
         self.feed.note(partition, key, old=old, new=new)
 
     def forget(self, partition: int, key: bytes, *, by_all: bool = False) -> None:
-        """Delete a record because all replicas do (`by_all`), or because this node held it for another one."""
+        """Delete a record, because all replicas delete it (`by_all`) or because this node only held it for another."""
         shard = self.shards[partition]
         old = shard.get(key)
         if old is None and self.residency.resident:
@@ -419,9 +423,9 @@ class Store:
         self.dirty.add(partition, key)
 
     def needs_new_actor(self, partition: int) -> bool:
-        """Whether this node has dropped copies that told what its actor wrote.
+        """Return whether this node has dropped records of a partition that showed what its actor had written.
 
-        It must write siblings as a new actor then.
+        If so, it must write siblings as a new actor. A result of True resets the state for all partitions.
         """
         if not self._partitions_dropped or partition not in self._partitions_dropped:
             return False
@@ -429,7 +433,7 @@ class Store:
         return True
 
     def raise_reaped(self, below: bytes) -> bool:
-        """Note that tombstones below a stamp were deleted. Returns whether that is new."""
+        """Note that tombstones below a stamp were purged. Returns whether `reaped_below` has risen."""
         before, self.reaped_below = self.reaped_below, max(self.reaped_below, below)
         return before != self.reaped_below
 
@@ -438,13 +442,13 @@ class Store:
         self.feed.publish(self.held)
 
     def update_trees(self, keys_max: int) -> bool:
-        """Update the hash trees with some of the changes. Returns whether that was all of them."""
+        """Apply up to `keys_max` pending changes to the hash trees. Returns whether none are left."""
         return self.tree_changes.update(keys_max, newest=self.newest, shards=self.shards, stamps=self.flush_stamps)
 
     def current_root(self, partition: int, keys_max: int) -> int | None:
-        """Update the hash tree of one partition with up to `keys_max` changes, and return its root.
+        """Apply up to `keys_max` pending changes to the hash tree of one partition, and return its root.
 
-        Returns None if more changes wait, or if the tree is spoilt.
+        Returns None if more changes are pending, or if the tree is invalid (`spoilt`).
         """
         is_current = self.tree_changes.update_one(
             partition,
@@ -458,12 +462,12 @@ class Store:
     # --- steps of loading and unloading
 
     def drop_root(self, partition: int, key: bytes) -> None:
-        """Let the next freeze delete a root that a flush has removed, with all rows to which it refers."""
+        """Make the next freeze delete a flushed large collection: its root row and all rows that it refers to."""
         self.elements.stored.note_root(key, is_dropped=True)
         self.dirty.add(partition, key)
 
     def add_unchanged(self, partition: int, key: bytes, record: bytes) -> None:
-        """Add a record to memory that the tables and the trees have already."""
+        """Add a record to memory that is already in the tables and the hash trees."""
         shard = self.shards[partition]
         self.dirty.list_new(partition, shard)
         shard[key] = record
@@ -473,10 +477,10 @@ class Store:
         self.dirty.note_unchanged(record)
 
     def count_row(self, partition: int, key: bytes, record: bytes, *, memory_bytes_max: int, keeps_dead: bool) -> None:
-        """Add a row whose key is not in memory to the counts and to its tree.
+        """Add a row whose key is not in memory to the counts and to its hash tree.
 
-        The record stays in memory if there is room, or if `memory_bytes_max` is 0. A dead key is left in the tables
-        while the store unloads such keys, unless `keeps_dead` says that a request needs it.
+        The record is kept in memory if there is room, or if `memory_bytes_max` is 0. While the store unloads dead keys
+        (tombstones and expired collections), they stay on disk, unless a request needs them (`keeps_dead`).
         """
         self.trees.replace(partition, key, ABSENT, identity(record))
         residency = self.residency
@@ -494,7 +498,7 @@ class Store:
             self.large_keys.note_row(key, record)
 
     def uncount_row(self, partition: int, key: bytes, record: bytes) -> None:
-        """Take a row out of the counts and trees. It was not in memory, and `direct_rows` has deleted it."""
+        """Remove a row from the counts and trees after `direct_rows` has deleted it. It was not in memory."""
         self.trees.replace(partition, key, identity(record), ABSENT)
         self.key_counts.load(partition, key, record)
         self.key_counts.replace(partition, key, record, ABSENT, flush_stamp=self.flush_stamps[partition])
@@ -502,17 +506,17 @@ class Store:
         self._partitions_dropped.add(partition)
 
     def delete_rows(self, partition: int, key: bytes, rows: set[int]) -> None:
-        """Let the next freeze delete rows to which nothing refers any more."""
+        """Make the next freeze delete section rows that nothing refers to any more."""
         self.elements.stored.rows[key] = rows
         self.dirty.add(partition, key)
 
     def size_steps(self) -> None:
-        """Once a turn: let upkeep do more than the changes of this turn will cause, and little in a quiet turn."""
+        """Set `step_size`, once per turn, so that cleanup outpaces this turn's writes and does little when idle."""
         seen, self._noted_seen = self._noted_seen, self.dirty.noted_total
         self.step_size = min(FREED_PER_TURN_MIN + 2 * (self._noted_seen - seen), FREED_PER_TURN)
 
     def remove(self, partition: int, key: bytes) -> None:
-        """Take a key out of memory. The tables have its record, or it is absent."""
+        """Remove a key from memory. Its record must be in the tables already, or ABSENT."""
         self.dirty.list_new(partition, self.shards[partition])
         record = self.shards[partition].pop(key)
         if record:
@@ -534,7 +538,7 @@ class Store:
         self.residency.note_row(partition, record)
         self.key_counts.long_rows.note(key, len(whole))
         if now and is_unread:
-            # The survey will count its row (rule 5 of `residency`).
+            # The startup scan has not reached this row, and will count it then (rule 5 of `residency`).
             self.trees.replace(partition, key, now, ABSENT)
             self.key_counts.replace(partition, key, whole, ABSENT, flush_stamp=self.flush_stamps[partition])
         else:
@@ -547,7 +551,7 @@ class Store:
     # --- writing to the tables, expiry and flushes
 
     def freeze(self, extra: Iterable[Row]) -> Freeze:
-        """Freeze what the tables lack. The last freeze must have been flushed."""
+        """Begin writing the dirty keys and the `extra` rows to the tables. The previous freeze must have ended."""
         assert self.frozen is None
         if self.reaped_below:
             extra = chain(extra, [(REAPED_PARTITION, b"below", self.reaped_below)])
@@ -579,9 +583,9 @@ class Store:
         self.frozen = None
 
     def expire_keys(self, keys: Iterable[bytes], now_ms: int) -> list[bytes]:
-        """Remove the values of these keys that are in memory and have expired.
+        """Drop the expired values of the given keys that are in memory, and keep their versions.
 
-        Their versions stay. Returns the keys.
+        Returns the keys that had an expired value.
         """
         expired: list[bytes] = []
         for key in keys:
@@ -600,7 +604,7 @@ class Store:
         return expired
 
     def set_flush_stamps(self, flush_stamps: Mapping[int, bytes]) -> dict[range, bytes]:
-        """Return the partitions whose flush stamp has risen, with the new one."""
+        """Raise the flush stamps of some databases. Returns the new stamp of each range of partitions that changed."""
         risen: dict[range, bytes] = {}
         for database, flush_stamp in flush_stamps.items():
             for partitions in self.layout.ranges_of(database):
@@ -615,7 +619,7 @@ class Store:
         return not (self.shards[partition] or self.trees.roots[partition] or partition in self.trees.spoilt)
 
     def clear(self) -> None:
-        """Remove all records. A flush has removed each of them, and the tables have no others."""
+        """Remove all records from memory. Only valid if a flush has deleted every record, in the tables too."""
         self.key_counts.clear()
         self.large_keys.clear()
         self.garbage.add_dictionaries(self.shards)
@@ -628,7 +632,7 @@ class Store:
         self.residency.note_emptied()
 
     def remove_flushed(self, partition: int) -> dict[bytes, bytes]:
-        """Remove what lies below the flush stamp, and return the rest. The caller rebuilds the counts and the tree."""
+        """Remove the flushed records of a partition, and return the rest. The caller rebuilds counts and tree."""
         shard, flush_stamp = self.shards[partition], self.flush_stamps[partition]
         self.dirty.list_new(partition, shard)
         # Keys that are known to be absent stay in memory, because the tables may still have old records of them.

@@ -21,16 +21,17 @@ class Flushed(NamedTuple):
     """What a flush has done to a store."""
 
     flush_stamps: dict[range, bytes]
-    """The partitions whose flush stamp has risen, with the new one."""
+    """The new flush stamp of each range of partitions whose stamp has risen."""
     is_empty: bool
     """Whether the store has no records left."""
 
 
 def raise_flush_stamps(store: Store, flush_stamps: Mapping[int, bytes], *, highest: bytes) -> Flushed:
-    """Let no record below the flush stamp of its database exist any more.
+    """Hide all records that are older than the new flush stamp of their database.
 
-    `highest` is the highest stamp that was ever stored here. Unless the store is empty afterwards, the caller
-    sweeps the partitions whose flush stamp has risen. Until then the counts lack what was above it already.
+    `highest` is the highest stamp that was ever stored here. Unless the store is empty afterwards, the caller must
+    `sweep` the partitions whose flush stamp has risen. Until then, the counts omit existing records that are newer than
+    the flush.
     """
     risen = store.set_flush_stamps(flush_stamps)
     if not risen:
@@ -64,7 +65,7 @@ def raise_flush_stamps(store: Store, flush_stamps: Mapping[int, bytes], *, highe
 
 
 def sweep(store: Store, partition: int) -> None:
-    """Remove what lies below the flush stamp, and count the rest. The survey counts what is only in the tables."""
+    """Remove a partition's flushed records from memory, and recount the rest. A scan counts the rows on disk later."""
     kept = store.remove_flushed(partition)
     store.unswept.pop(partition, None)
     store.key_counts.recount(partition, kept)

@@ -1,9 +1,9 @@
-"""Brings the rows of the tables into a `Store`. Pure.
+"""Loads rows from the tables (RocksDB) into a `Store`. Pure.
 
-A row arrives because a request needs its key (`cold`, `loaded`), because the node starts or takes over a partition
-(`warm`), or because the survey reads all rows to count them (`survey`).
+A row is loaded because a request needs its key (`cold`, `loaded`), because the node starts or takes over a partition
+(`warm`), or because the *survey*, a background scan, reads all rows to count them (`survey`).
 
-Rule: Each row is added to the counts and to its hash tree exactly once, whichever of these ways it takes first.
+Rule: Each row is added to the counts and to its hash tree exactly once, whichever of these paths reads it first.
 `residency` knows which rows the survey has not read yet.
 """
 
@@ -23,7 +23,7 @@ from respkv.versions.records import (
 
 
 def recall(store: Store, partition: int, key: bytes) -> bool:
-    """Bring a key into memory if that needs no disk. Returns whether it is there now, or known to be absent."""
+    """Load a key if that needs no disk access. Returns whether it is now in memory, or known to be absent."""
     if store.residency.resident:
         return True
     record = store.shards[partition].get(key)
@@ -37,7 +37,7 @@ def recall(store: Store, partition: int, key: bytes) -> bool:
 
 
 def cold(store: Store, keys: Iterable[bytes]) -> list[tuple[int, bytes]]:
-    """`recall` some keys. Returns the partitions and names of those that have to be loaded from the disk."""
+    """Try `recall` on each key. Returns (partition, key) of the keys that still have to be loaded from disk."""
     if store.residency.resident:
         return []
     cold: list[tuple[int, bytes]] = []
@@ -49,7 +49,7 @@ def cold(store: Store, keys: Iterable[bytes]) -> list[tuple[int, bytes]]:
 
 
 def loaded(store: Store, partition: int, key: bytes, record: bytes | None) -> None:
-    """Take in what the tables hold of a key."""
+    """Add the result of a load to memory, unless the key is there already. `record` is None if it has no row."""
     shard = store.shards[partition]
     if key in shard:
         return
@@ -69,7 +69,7 @@ def loaded(store: Store, partition: int, key: bytes, record: bytes | None) -> No
 
 
 def _load_root(store: Store, partition: int, key: bytes, root: bytes) -> None:
-    """Take in a large collection. None of its sections is read, unless a flush has removed some of it."""
+    """Load a large collection from its root. No section is read, unless a flush has removed some of its elements."""
     if root < store.flush_stamps[partition]:
         store.drop_root(partition, key)
         loaded(store, partition, key, None)
@@ -90,7 +90,7 @@ def _is_partly_flushed(store: Store, partition: int, record: bytes) -> bool:
 
 
 def warm(store: Store, partition: int, key: bytes, record: bytes, *, memory_bytes_max: int) -> None:
-    """Count a row that is new to the store, or merge it into what memory has. Keep it if there is room."""
+    """Count a row that is new to the store, and keep it if there is room. If its key is in memory, merge it instead."""
     if record < store.flush_stamps[partition]:
         return
     record = without_flushed(record, store.flush_stamps[partition])
@@ -106,7 +106,7 @@ def warm_divided(store: Store, partition: int, key: bytes, collection: Collectio
     """Count and keep a large collection when the node starts."""
     collection.flush(store.flush_stamps[partition])
     if key in store.shards[partition]:
-        # The log has told more about it.
+        # The replayed log has further changes of this key.
         collection.merge(store.open(partition, key))
     store.update(partition, key, collection)
 
@@ -120,7 +120,7 @@ def begin_survey(store: Store, partitions: list[int]) -> None:
 def survey(
     store: Store, partition: int, rows: list[tuple[bytes, bytes]], next_hash: int | None, *, memory_bytes_max: int
 ) -> None:
-    """Count the next unread rows of a partition, which end before `next_hash`. They must be current."""
+    """Count the next unread rows of a partition, which end before `next_hash`. The rows must be up to date."""
     shard, flush_stamp, counts = store.shards[partition], store.flush_stamps[partition], store.key_counts
     keys_before, bytes_before = counts.live[partition], counts.live_bytes[partition]
     bytes_max = store.residency.survey_bytes_max(memory_bytes_max)

@@ -1,4 +1,4 @@
-"""Removes records from the memory of a `Store` that the tables have, and entries of absent keys. Pure.
+"""Frees the memory of a `Store`: drops records that are already on disk, and empty entries of absent keys. Pure.
 
 `residency` chooses the records. In each function, `keep` has the keys that requests wait for, which must stay.
 """
@@ -25,7 +25,10 @@ def unload(store: Store, memory_bytes_max: int, *, keep: Container[bytes], parti
 
 
 def prepare_unloading(store: Store, partitions_max: int = 8) -> bool:
-    """Add entries for the deleted keys of some partitions. Returns whether records may leave memory now."""
+    """Add empty entries for the deleted keys of some partitions. Returns whether records may leave memory now.
+
+    Without its entry, a deleted key would be loaded again from its old row.
+    """
     while partitions_max and not store.residency.is_prepared():
         partition = store.residency.take_unchecked()
         keys = store.dirty.all_listed(partition)
@@ -44,7 +47,7 @@ def unload_keys(
     count_max: int = FREED_PER_TURN,
     only_dead: bool = False,
 ) -> int:
-    """Remove those of these records that may leave memory. Returns how many. `prepare_unloading` comes first."""
+    """Unload the given keys that may leave memory. Returns how many. Call `prepare_unloading` first."""
     residency = store.residency
     candidates = residency.dead_candidates(partition, keys) if only_dead else keys
     victims = residency.victims(partition, candidates, keep=keep, count_max=count_max)
@@ -65,7 +68,7 @@ def drop_absent(store: Store, *, keep: Container[bytes]) -> None:
 
 
 def forget_absent(store: Store, partition: int) -> bool:
-    """Remove the entries of keys that do not exist, unless records may leave memory. Returns whether it had any."""
+    """Remove a partition's entries of absent keys, unless records may leave memory. Returns whether it removed any."""
     absent = [] if store.residency.bounded else [key for key, record in store.shards[partition].items() if not record]
     for key in absent:
         store.remove(partition, key)

@@ -1,7 +1,10 @@
 """How the tables hold the large collections, and which of them the next freeze has to write. Pure.
 
-Rule: A key with sections that are not stored goes into the next freeze, even if its change was undone. Otherwise they
-could never leave memory.
+A large collection has many rows. A freeze needs to know about them, in order to delete the rows that are left over when
+the collection changes, shrinks or is deleted.
+
+Rule: A key with sections that are not on disk goes into the next freeze, even if its change was undone. Otherwise those
+sections could never leave memory.
 """
 
 from __future__ import annotations
@@ -12,9 +15,9 @@ class StoredCollections:
 
     def __init__(self, *, partitions_count: int) -> None:
         self.rows: dict[bytes, set[int]] = {}
-        """The numbers of the rows that the tables have for the sections of large collections, before format 8."""
+        """Before format 8: for each large collection, the numbers of its section rows in the tables."""
         self.is_paging = False
-        """Whether freezes write large collections as roots."""
+        """Whether freezes write large collections as roots and pages (`paged_rows`)."""
         self.roots: set[bytes] = set()
         """The keys whose rows may be roots, among those that are in memory or dirty."""
         self.has_dropped_root = False
@@ -22,7 +25,7 @@ class StoredCollections:
         self.unstored: dict[bytes, None] = {}
         """The keys that the next freeze has to write, although they may not be dirty."""
         self.cold_bytes: list[int] = [0] * partitions_count
-        """For each partition the length of the cells of the large collections that are only in the tables."""
+        """For each partition, the packed size of the large collections that are only in the tables."""
 
     def note_root(self, key: bytes, *, is_dropped: bool = False) -> None:
         """Note that the row of a key is a root. The key must be in memory, or dirty."""

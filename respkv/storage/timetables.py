@@ -1,11 +1,11 @@
-"""Keys in the order of their expiry, so that finding the expired ones does not depend on how many others there are.
+"""Keys ordered by expiry time, so that finding the expired keys does not depend on the number of others. Pure.
 
-Pure.
+Times are rounded up to *ticks* of `TICK_MS`. Keys that are due at about the same time share a *slot*.
 
-Rule 1: a key may come up too early, but not too late. The caller looks at its record, and enters it again if it has not
-expired. So extending an expiry costs nothing here.
-Rule 2: `Timetable` has each key in memory once. `ColdTimetable` has keys that are only in the tables, within a limit of
-bytes.
+Rule 1: A key may become due too early, but never too late. The caller checks its record, and adds the key again if it
+has not expired. So extending an expiry costs nothing here.
+Rule 2: `Timetable` has each expiring key that is in memory, once. `ColdTimetable` has keys that are only in the tables,
+up to a memory limit.
 """
 
 from __future__ import annotations
@@ -18,13 +18,14 @@ NEVER_MS: Final = 1 << 65
 """Later than any expiry."""
 TICK_MS: Final = 64
 NEAR_MS: Final = 1 << 18
-"""Keys that expire within this time are ordered by ticks. Later ones are ordered roughly, and come up early enough to
-be entered again."""
+"""Keys that expire within this time are ordered by ticks. Later keys are ordered roughly, and become due early enough
+to be added again."""
 FAR_BITS_MIN: Final = 16
 FAR_SLOTS_BITS: Final = 6
-"""The slots of later keys are between a 64th and a 32nd of their distance wide, and at least `2 ** FAR_BITS_MIN` ms."""
+"""A slot for keys beyond `NEAR_MS` spans 1/64 to 1/32 of the time until they expire, and at least `2 ** FAR_BITS_MIN`
+ms."""
 SLOT_KEYS_MAX: Final = 4096
-"""A larger dictionary would stop the node while it is resized."""
+"""Resizing a larger dictionary would block the node."""
 COLD_SHARE: Final = 8
 COLD_BYTES_MIN: Final = 8 << 20
 """`ColdTimetable` may take an eighth of `maxmemory` on top of it, and at least this much."""
@@ -32,23 +33,23 @@ COLD_SLOT_BYTES: Final = 220
 """What a slot of `ColdTimetable` costs besides its keys."""
 COLD_SLOTS_MIN: Final = 8
 WIDE_BYTES_MAX: Final = 16 << 10
-"""A slot of `ColdTimetable` with keys of several ticks is split beyond this size, which takes about a millisecond."""
+"""A slot of `ColdTimetable` that spans several ticks is split beyond this size. A split takes about a millisecond."""
 SPLIT_PARTS: Final = 4
 BACKLOG_MS: Final = 100
 BACKLOG_SHARE: Final = 4
 TICK_NUMBERS: Final = 1 << 24
-"""A packed key has the number of its tick modulo this. So a slot is narrower than this many ticks, which is 12 days."""
+"""A packed key stores its tick number modulo this. So a slot must span fewer ticks than this, which is 12 days."""
 LONG_KEY: Final = 255
-"""In place of the length of a packed key, this says that four more bytes have it."""
+"""In the length byte of a packed key, this value means that four further bytes hold the real length."""
 
 
 def tick_of(at_ms: int) -> int:
-    """Return the first tick at which something that expires at this time has expired."""
+    """Round a time up to the next tick."""
     return (at_ms + TICK_MS - 1) // TICK_MS * TICK_MS
 
 
 class Slot:
-    """Keys that come up at the same time."""
+    """Keys that become due at the same time."""
 
     __slots__ = ("at_ms", "keys", "removed_count")
 
@@ -101,7 +102,7 @@ class _Slots:
 
 
 class Timetable:
-    """Keys in memory. The caller keeps the slot of each key, and removes the key from it."""
+    """The expiring keys in memory. The caller remembers the slot of each key, and uses it to remove the key."""
 
     __slots__ = ("_far", "_near", "_now_ms")
 
@@ -111,7 +112,7 @@ class Timetable:
         self._now_ms = 0
 
     def add(self, key: bytes, at_ms: int, *, now_ms: int) -> Slot:
-        """Enter a key. `now_ms` is any time that has passed, such as that of its last write."""
+        """Add a key. `now_ms` may be any time in the past, such as the time of the key's last write."""
         self._now_ms = max(self._now_ms, now_ms)
         distance_ms = at_ms - self._now_ms
         if distance_ms < NEAR_MS:
@@ -120,11 +121,11 @@ class Timetable:
         return self._far.add(key, ((at_ms >> bits) - 1) << bits)
 
     def first_ms(self) -> int:
-        """Return when the next key may come up."""
+        """Return when the next key may become due."""
         return min(self._near.first_ms(), self._far.first_ms())
 
     def take(self, now_ms: int, keys_max: int) -> list[bytes]:
-        """Remove and return keys whose time has come: first those that may have expired."""
+        """Remove and return due keys. Keys that may have expired come before keys that only need rescheduling."""
         self._now_ms = now_ms
         found = self._near.take(now_ms, keys_max)
         return found + self._far.take(now_ms, keys_max - len(found))
@@ -144,7 +145,7 @@ class _ColdSlot:
         self.packed = bytearray()
 
     def size(self) -> int:
-        """Return the memory that it takes. A growing `bytearray` reserves up to an eighth more than it holds."""
+        """Return the slot's memory use. A growing `bytearray` reserves up to an eighth more than it holds."""
         return COLD_SLOT_BYTES + len(self.packed) + len(self.packed) // 8
 
     def add(self, key: bytes, tick: int) -> None:
@@ -154,7 +155,7 @@ class _ColdSlot:
         self.first_ms, self.last_ms = min(self.first_ms, tick), max(self.last_ms, tick)
 
     def take(self, keys_max: int) -> list[tuple[int, bytes]]:
-        """Remove and return the keys that were added last, each after its tick."""
+        """Remove and return the keys that were added last, as (tick, key)."""
         packed, first_number = self.packed, self.first_ms // TICK_MS
         found: list[tuple[int, bytes]] = []
         end = len(packed)
@@ -173,19 +174,19 @@ class _ColdSlot:
 
 
 class ColdTimetable:
-    """Keys that are only in the tables, packed. A key stays here even if it is loaded, changed or deleted.
+    """The expiring keys that are only in the tables, packed. A key stays here even if it is loaded, changed or deleted.
 
     A slot spans as many ticks as it needs to fill up, so sparse times cost no more than dense ones. It is split into
-    single ticks as its time comes, so no key is loaded early.
+    single ticks as it becomes due, so no key is loaded early.
 
-    If there are too many keys, those that expire last are left out. They have to be found by reading the tables.
+    If there are too many keys, the keys that expire last are left out. They have to be found by scanning the tables.
     """
 
     __slots__ = ("_slots", "_times", "bytes_max", "complete_before_ms", "used_bytes")
 
     def __init__(self) -> None:
         self._slots: list[_ColdSlot] = []
-        """In the order of their times, which do not overlap."""
+        """The slots in time order. Their ranges do not overlap."""
         self._times: list[int] = []
         """The `first_ms` of each slot."""
         self.used_bytes = 0
@@ -198,14 +199,14 @@ class ColdTimetable:
         self._trim()
 
     def add(self, key: bytes, at_ms: int) -> bool:
-        """Enter a key, unless its time is beyond what the timetable has room for. Returns whether it was entered."""
+        """Add a key, unless it expires later than the timetable has room for. Returns whether it was added."""
         tick = tick_of(at_ms)
         if tick < self.complete_before_ms:
             self._enter(key, tick)
         return tick < self.complete_before_ms
 
     def add_expired(self, key: bytes, at_ms: int) -> None:
-        """Enter a key that has expired, even if others of this time are left out. It takes its room only briefly."""
+        """Add a key that has already expired, even if other keys of that time are left out. It is taken soon."""
         self._enter(key, tick_of(at_ms))
 
     def _enter(self, key: bytes, tick: int) -> None:
@@ -260,7 +261,7 @@ class ColdTimetable:
         return self._times[0] if self._times else NEVER_MS
 
     def is_backed_up(self, now_ms: int) -> bool:
-        """Return whether keys whose time has come have waited for long, or take much of the room."""
+        """Return whether due keys have waited for long, or take much of the memory limit."""
         if self.first_ms() < now_ms - BACKLOG_MS:
             return True
         due_count = bisect_right(self._times, tick_of(now_ms))
@@ -268,7 +269,7 @@ class ColdTimetable:
         return due_bytes > self.bytes_max // BACKLOG_SHARE
 
     def take(self, now_ms: int, keys_max: int) -> list[bytes]:
-        """Remove and return keys whose time has come."""
+        """Remove and return keys that are due."""
         found: list[bytes] = []
         while len(found) < keys_max and self.first_ms() <= now_ms:
             slot = self._slots[0]
@@ -286,13 +287,13 @@ class ColdTimetable:
         return found
 
     def leave_out(self, at_ms: int) -> None:
-        """Note that the tables have keys which are not here, and whose time comes at `at_ms` or later."""
+        """Note that keys which are due at `at_ms` or later may be missing from this timetable."""
         self.complete_before_ms = min(self.complete_before_ms, tick_of(at_ms))
 
     def begin_refill(self) -> int:
-        """Take keys of all times again.
+        """Accept keys of all times again.
 
-        Returns the first tick of those that were left out, which the caller has to add.
+        Returns the tick from which keys were left out. The caller has to add those keys.
         """
         first_ms, self.complete_before_ms = self.complete_before_ms, NEVER_MS
         return first_ms

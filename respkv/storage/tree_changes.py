@@ -1,10 +1,14 @@
-"""Which keys have changed since the hash trees took in the last changes, by partition. Pure.
+"""The changes that are not yet applied to the hash trees, by partition. Pure.
 
-Rule 1: A key that was written several times counts once: the trees need what it was at first, and what it is when they
-get to it.
-Rule 2: A new key enters its tree at once. Most are not written again soon, so waiting would only take memory.
-Rule 3: The trees take in the changes in rounds, one partition after the other. A round leaves later changes of a
-partition to the next one, so it ends under any load.
+Hashing a record at every write would be wasted on keys that are written often. So a write only notes the key's old
+identity here, and the trees are updated later, in small steps.
+
+Rule 1: A key that was written several times counts once: the trees need only its identity before the first write, and
+its identity when the change is applied.
+Rule 2: A new key is added to its tree at once. Most new keys are not written again soon, so waiting would only take
+memory.
+Rule 3: Changes are applied in rounds, one partition after the other. A round leaves later changes of a partition to the
+next round, so it ends under any workload.
 """
 
 from __future__ import annotations
@@ -19,12 +23,12 @@ _HIGHEST_TAIL: Final = b"\xff" * 8
 
 
 def ceiling_of(record: bytes) -> bytes:
-    """Return bytes above all records with the version of this one, and below those with later versions."""
+    """Return bytes that sort above all records with this record's version, and below records with later versions."""
     return record[:VERSION_BYTES] + _HIGHEST_TAIL if record else ABSENT
 
 
 class TreeChanges:
-    """Changes on their way from the store to its hash trees."""
+    """The pending updates of a store's hash trees."""
 
     __slots__ = ("_above", "_changed", "_count", "_due", "_taken", "_taken_from", "_trees", "_waiting", "rounds")
 
@@ -33,13 +37,13 @@ class TreeChanges:
         self._waiting: list[dict[bytes, bytes]] = [{} for _ in trees.roots]
         """For each partition, the keys that were written, with the identities that they had before."""
         self._above: list[bytes] = [ABSENT] * len(trees.roots)
-        """Keys with records above this are in `_waiting` already. A comparison is cheaper than looking."""
+        """Keys with records above this are in `_waiting` already. A comparison is cheaper than a lookup."""
         self._changed: set[int] = set()
         """The partitions for the next round."""
         self._due: list[int] = []
         """The partitions that this round has not reached yet."""
         self._taken: dict[bytes, bytes] = {}
-        """What is left of the changes of partition `_taken_from`. They precede those in `_waiting`."""
+        """The remaining changes of the partition in progress, `_taken_from`. They precede its changes in `_waiting`."""
         self._taken_from = 0
         self._count = 0
         self.rounds = 0
@@ -62,7 +66,7 @@ class TreeChanges:
         self._count += 1
 
     def note_unchanged(self, partition: int, record: bytes) -> None:
-        """Note that a record is in memory which the tree has already."""
+        """Note that a record in memory is already in its tree."""
         if record > self._above[partition]:
             self._above[partition] = ceiling_of(record)
 
@@ -70,7 +74,7 @@ class TreeChanges:
         return self._count
 
     def update(self, keys_max: int, *, newest: bytes, shards: list[dict[bytes, bytes]], stamps: list[bytes]) -> bool:
-        """Update the trees with some of the changes. Returns whether that was all of them.
+        """Apply up to `keys_max` changes to the trees. Returns whether none are left.
 
         The named arguments are the store's: its newest record, its dictionaries and its flush stamps.
         """
@@ -93,7 +97,7 @@ class TreeChanges:
     def update_one(
         self, partition: int, keys_max: int, *, newest: bytes, shard: dict[bytes, bytes], flush_stamp: bytes
     ) -> bool:
-        """Update the tree of one partition with some of its changes. Returns whether that was all of them."""
+        """Apply up to `keys_max` changes to the tree of one partition. Returns whether it has none left."""
         left, waiting = keys_max, self._waiting[partition]
         if partition == self._taken_from and self._taken:
             left -= self._take_in(partition, self._taken, left, shard, stamp=flush_stamp)
@@ -107,7 +111,7 @@ class TreeChanges:
     def _take_in(
         self, partition: int, changes: dict[bytes, bytes], keys_max: int, shard: dict[bytes, bytes], *, stamp: bytes
     ) -> int:
-        """Move some changes of a partition into its tree, given its flush stamp. Returns how many."""
+        """Apply some changes of a partition to its tree, given its flush stamp. Returns how many."""
         count, later = min(keys_max, len(changes)), self._waiting[partition]
         for _ in range(count):
             # `popitem` takes the last key. Finding the first one would take longer with each key removed before it.
@@ -123,11 +127,11 @@ class TreeChanges:
         return count
 
     def are_up_to_date(self, rounds: int) -> bool:
-        """Return whether the trees have all changes that were made before `rounds` had this value."""
+        """Return whether the trees have all changes made up to the time when `self.rounds` had the given value."""
         return self.rounds > rounds + 1 or (self.rounds == rounds + 1 and not self._due and not self._taken)
 
     def apply(self, partition: int, key: bytes, now: bytes) -> None:
-        """Update the tree with a key that leaves memory, given its identity."""
+        """Apply the pending change of a key that is leaving memory. `now` is its current identity."""
         later, earlier = self._waiting[partition].pop(key, None), self._taken.pop(key, None)
         before = later if earlier is None else earlier
         if before is not None:
@@ -135,7 +139,7 @@ class TreeChanges:
             self._trees.replace(partition, key, before, now)
 
     def shrink(self, partition: int) -> None:
-        """Free the room of the changes that `apply` has taken."""
+        """Release the memory of the changes that `apply` has removed."""
         shrink(self._waiting[partition])
 
     def clear(self) -> None:

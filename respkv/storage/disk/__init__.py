@@ -6,8 +6,8 @@
 `tables`         the sorted tables in RocksDB
 `tables_salvage` copies what can be read of damaged tables
 `directory`      the data directory: lock, small files, log and tables
-`holds`          links that keep log and tables for a backup or the archive
-`format_file`    the small file that names the format of a directory
-`identity_file`  the small file that tells a directory from its copies
-`files`          replacing files in one step, locking a directory
+`holds`          hard links that keep the log and the tables for a backup or the archive
+`format_file`    the small file that holds the format number of a directory
+`identity_file`  the small file that distinguishes a directory from its copies
+`files`          atomic replacement of files, and the directory lock
 """

@@ -4,15 +4,14 @@
     state/    small files
     log/      the commit log and its mark
     tables/   RocksDB
-    holds/    links to both, for backups and the archive
+    holds/    hard links to the log and the tables, for backups and the archive
 
 Rule 1: Missing data is always noticed. The tables have a watermark: the first segment of the log that they do not
-cover. If the log begins later, or has another salt, something is missing, even if the tables themselves are readable.
-Rule 2: The small file `complete` says that the node has all data that it acknowledged. It is deleted before anything
-changes on the disk that could hide damage. The node writes it again once it has copied from the others what it lacks.
-Rule 3: Damage is written to `state/losses` before the evidence is removed, and stays there until a node has started in
-spite of it.
-So it is not forgotten if a start is killed or refused.
+cover. If the log begins later, or has another salt (its random ID), data is missing, even if the tables are readable.
+Rule 2: The small file `complete` says that the node has all data that it acknowledged. It is deleted before any change
+on disk that could hide damage. The node writes it again once it has copied the missing data from the other nodes.
+Rule 3: Damage is written to `state/losses` before the evidence is removed, and stays there until a node has started
+despite it. So it is not forgotten if a start is killed or refused.
 """
 
 from __future__ import annotations
@@ -63,12 +62,12 @@ def state_path(directory: Path, name: str) -> Path:
 
 
 def pack_watermark(log: CommitLog, segment: int) -> bytes:
-    """The watermark of tables that have everything from the segments below this one."""
+    """Return the watermark for tables that contain all writes from the log segments before `segment`."""
     return _WATERMARK.pack(log.salt, log.owner, segment)
 
 
 def _refuse_part_of_another(path: Path) -> None:
-    """Raise ConfigurationError if a new node would begin in `log`, `state` or `tables` of another one."""
+    """Raise ConfigurationError if a new node would use the `log`, `state` or `tables` directory of another node."""
     # These functions return False where the methods of Path raise PermissionError.
     whole = Path(os.path.realpath(path))
     is_part = whole.name in _PARTS and all(Path(whole.parent / name).is_dir() for name in _PARTS)
@@ -77,7 +76,7 @@ def _refuse_part_of_another(path: Path) -> None:
 
 
 class Recovery:
-    """The data of a directory. Read all of `replay` first, then call `open_log`."""
+    """The log and the tables of a starting node. Read all of `replay` first, then call `open_log`."""
 
     def __init__(self, directory: DataDirectory, tables: Tables, log: LogRecovery) -> None:
         self._directory = directory
@@ -88,7 +87,7 @@ class Recovery:
     def damages(self) -> list[str]:
         """Durable data that is missing and was not reported by an earlier start, one sentence each.
 
-        Complete after `replay`.
+        The list is complete only after `replay`.
         """
         known = self._directory.small_files.get(DAMAGE_KNOWN_NAME, b"").decode().splitlines()
         return self._directory.losses + [str(damage) for damage in self.log.damages if str(damage) not in known]
@@ -99,7 +98,7 @@ class Recovery:
 
     @contextmanager
     def reading_tables(self) -> Iterator[Tables]:
-        """Lend the tables to a start.
+        """Yield the tables for reading at startup, and record any damage that is found.
 
         After a DamageError, close this recovery and call `recover` again, which rebuilds the tables.
         """
@@ -115,11 +114,11 @@ class Recovery:
         self.tables.close()
 
     def open_log(self) -> CommitLog:
-        """Cut the torn tail of the log, and begin a new segment. If there is damage, the node is no longer complete."""
+        """Truncate the torn tail of the log, and begin a new segment. If there is damage, delete `complete`."""
         directory = self._directory
         if self.damages:
             directory.forget(COMPLETE_NAME)
-            # The next start will not find damage of the mark again, because the log writes a new one now.
+            # Damage to the durable mark need not be remembered, because the log writes a new mark now.
             lasting = [str(damage) for damage in self.log.damages if damage.end_position is not None]
             directory.keep(DAMAGE_KNOWN_NAME, "\n".join(lasting).encode())
             directory.forget(LOSSES_NAME)
@@ -130,10 +129,13 @@ class Recovery:
 
 
 class DataDirectory:
-    """Belongs to one process from its start to its end."""
+    """A locked data directory. One process owns it for its whole lifetime."""
 
     def __init__(self, path: Path) -> None:
-        """Create the directory if necessary, lock it, and read its small files. A newer format is refused untouched."""
+        """Create the directory if necessary, lock it, and read its small files.
+
+        A directory of a newer format is refused before anything is changed.
+        """
         self.path = path
         refuse_newer_format(path)
         _refuse_part_of_another(path)
@@ -154,7 +156,7 @@ class DataDirectory:
                 self.close()
                 raise
         for name in damaged_names:
-            # The ring names the format, too, so the start writes that file again.
+            # The ring records the format too, so the start can write that file again.
             if name != FORMAT_NAME:
                 self._lose(f"state/{name} fails its checksum")
         if TABLES_DAMAGED_NAME in damaged_names:
@@ -168,7 +170,7 @@ class DataDirectory:
         return self.small_files.get(LOSSES_NAME, b"").decode(errors="replace").splitlines()
 
     def recover(self, *, owner: bytes, options: TablesOptions | None = None) -> Recovery:
-        """Open the tables and the log of a node (20 bytes). Damaged tables are replaced."""
+        """Open the tables and the log of the node with the ID `owner` (20 bytes). Damaged tables are rebuilt."""
         log_recovery = LogRecovery(self.path / "log", owner=owner)
         mark = log_recovery.mark
         if log_recovery.is_new and LOG_BEGUN_NAME in self.small_files:
@@ -193,7 +195,7 @@ class DataDirectory:
         return marks[0].owner if marks else b""
 
     def remember_place(self) -> None:
-        """From now on the directory counts as the original, and what was copied from it so far as a copy."""
+        """Save a new identity: this directory now counts as the original, and all earlier copies as copies."""
         self.small_files.update(save_identity(self.path, self.small_files))
 
     def keep(self, name: str, content: bytes) -> None:
@@ -210,11 +212,11 @@ class DataDirectory:
         sync_directory(path.parent)
 
     def set_aside_data(self, *also: str) -> None:
-        """Rename the log and the tables, and delete the small files about them and those in `also`.
+        """Rename the log and the tables, so that the node starts empty.
 
-        The node starts empty then.
+        Also deletes the small files that describe them, and the small files named in `also`.
         """
-        # `complete` has to go first. Once `log-begun` is gone, a missing log is no damage.
+        # `complete` must be deleted first: once `log-begun` is gone, a missing log does not count as damage.
         for name in (COMPLETE_NAME, DAMAGE_KNOWN_NAME, LOSSES_NAME, TABLES_DAMAGED_NAME, LOG_BEGUN_NAME, *also):
             self.forget(name)
         for name in ("log", "tables"):
@@ -230,7 +232,7 @@ class DataDirectory:
         self._lock.close()
 
     def _lose(self, sentence: str) -> None:
-        """Write down durably that something is missing."""
+        """Record a loss of data durably, in `state/losses`."""
         sentence = " ".join(sentence.splitlines())
         if sentence not in self.losses:
             self.keep(LOSSES_NAME, "\n".join([*self.losses, sentence]).encode(errors="replace"))
@@ -245,7 +247,7 @@ class DataDirectory:
         return Tables(self.path / "tables", options)
 
     def note_failed_read(self, error: StorageError) -> None:
-        """Let the next start rebuild the tables, if a read has found damage in them."""
+        """Make the next start rebuild the tables, if a read has found damage in them."""
         if isinstance(error, DamageError):
             self.keep(TABLES_DAMAGED_NAME, str(error).encode())
 
@@ -276,7 +278,7 @@ class DataDirectory:
         self.forget(TABLES_DAMAGED_NAME)
 
     def _watermark_problem(self, tables: Tables, mark: Mark) -> str | None:
-        """What the tables lack of what the log no longer has."""
+        """Describe the gap or mismatch between the tables and the log, or return None if they fit together."""
         first_segment = mark.first_segment
         try:
             content = tables.watermark()
@@ -306,7 +308,7 @@ def set_aside_bytes(directory: Path) -> int:
 
 
 def _name_aside(path: Path) -> Path:
-    """Return a free name for damaged tables."""
+    """Return an unused name under which to keep damaged tables."""
     number = 1
     while (aside := path.with_name(f"{path.name}.damaged-{number}")).exists():
         number += 1

@@ -1,4 +1,4 @@
-"""Files that are replaced in one step, the lock of a directory, and free disk space."""
+"""Atomic replacement of files, the lock of a directory, and free disk space."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ def trying_to(action: str) -> Iterator[None]:
 
 @contextmanager
 def reading(path: Path) -> Iterator[None]:
-    """Stop the start if permissions forbid reading a file.
+    """Turn a PermissionError into a ConfigurationError, which aborts the start.
 
-    It is intact, so it must not be given up or replaced as damaged.
+    The file is intact, so it must not be discarded or replaced as if it were damaged.
     """
     try:
         yield
@@ -61,13 +61,13 @@ def write_all(descriptor: int, content: bytes) -> None:
 
 
 def write_atomic(path: Path, content: bytes) -> None:
-    """Replace a file for `read_checked`."""
+    """Replace a file atomically, with a checksum that `read_checked` verifies."""
     with trying_to(f"write {path}"):
         replace_file(path, with_checksum(content))
 
 
 def with_checksum(content: bytes) -> bytes:
-    """The first line has a checksum, which shows damage. The rest is the content, readable for people."""
+    """Return the content behind a header line with its length and checksum. The content stays human-readable."""
     return b"%b %d %b\n%b" % (_HEADER_WORD, len(content), xxh3_64_hexdigest(content).encode(), content)
 
 
@@ -85,7 +85,7 @@ def replace_file(path: Path, content: bytes | Iterable[bytes], *, mode: int = 0o
 
 @contextmanager
 def replacing(path: Path, *, mode: int = 0o600) -> Iterator[int]:
-    """Yield the descriptor of a new file, which replaces another one in one step when the block ends."""
+    """Yield the descriptor of a temporary file, which atomically replaces `path` when the block ends."""
     temporary = temporary_path(path)
     try:
         temporary.unlink(missing_ok=True)
@@ -104,7 +104,7 @@ def replacing(path: Path, *, mode: int = 0o600) -> Iterator[int]:
 
 
 def read_checked(path: Path) -> bytes | None:
-    """Read a file of `write_atomic`, or return None if there is none. Raises DamageError if the checksum is wrong."""
+    """Read a file from `write_atomic`, or return None if it is missing. Raises DamageError on a wrong checksum."""
     try:
         with reading(path):
             content = path.read_bytes()
@@ -152,7 +152,7 @@ class DirectoryLock:
 
 
 def free_disk_bytes(directory: Path) -> int:
-    """The free space for processes without privileges on the file system of a directory."""
+    """Return the space that unprivileged processes may still use on the file system of a directory."""
     with trying_to(f"ask for the free space of {directory}"):
         status = os.statvfs(directory)
     return status.f_bavail * status.f_frsize

@@ -1,4 +1,4 @@
-"""The small file that names the format of a data directory."""
+"""The small file that holds the format number of a data directory."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from respkv.storage.small_files import FORMAT_NAME, decode_format, encode_format
 
 
 def read_format(directory: Path) -> int | None:
-    """Return the format that a directory names, or None if the file is missing or damaged. Changes nothing."""
+    """Return the format of a directory, or None if the file is missing or damaged. Changes nothing."""
     try:
         return decode_format(read_checked(directory / "state" / FORMAT_NAME))
     except DamageError:
@@ -23,5 +23,5 @@ def write_format(directory: Path, number: int) -> None:
 
 
 def refuse_newer_format(directory: Path) -> None:
-    """Raise ConfigurationError if a later release has marked a directory. Call it before anything there is changed."""
+    """Raise ConfigurationError if a directory has a later release's format. Call it before changing anything there."""
     formats.check_readable(read_format(directory) or formats.BASE, where=str(directory))

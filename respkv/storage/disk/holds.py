@@ -3,10 +3,11 @@
     holds/NAME/tables   the files of RocksDB as they were when `make_base` ran
     holds/NAME/log      the segments of the log. The node adds each segment before it deletes it
 
-Rule 1: The files are those of the running node, so they are only read. Open the tables with `is_read_only`: otherwise
-RocksDB could write a new table over a link.
-Rule 2: The manifest and the mark of the log change in place, so they are copied.
-Rule 3: The folder for the log exists before the tables are linked. So it gets each segment whose writes they lack.
+Rule 1: The linked files are shared with the running node, so they are only read. Open the tables with `is_read_only`:
+otherwise RocksDB could write a new table over a link.
+Rule 2: RocksDB's manifest and the log's durable mark change in place, so they are copied instead of linked.
+Rule 3: The hold's log directory is created before the tables are linked. So it gets every segment with writes that the
+linked tables lack.
 
 rocksdict's `Checkpoint` would do the same for the tables, but holds the GIL for up to a third of a second.
 """
@@ -28,10 +29,10 @@ from respkv.storage.log_format import SEGMENT_SUFFIX
 
 HOLDS_NAME: Final = "holds"
 ARCHIVE_HOLD: Final = "archive"
-"""The hold with the segments that are not shipped to the archive yet. It has no tables."""
+"""The hold with the segments that are not uploaded to the archive yet. It has no tables."""
 ARCHIVE_BASE_HOLD: Final = "archive-base"
 ARCHIVE_MOUNT: Final = "archive-mount"
-"""A file beside the holds, which names the mount that has the folder of the archive."""
+"""A file beside the holds that records which mount contains the archive directory."""
 ARCHIVE_CLAIMS: Final = "archive-claims"
 """A file in the data directory, which says what this directory has written to archives. It is empty in a copy."""
 TRIES_MAX: Final = 20
@@ -48,7 +49,8 @@ def make_base(directory: Path, hold: Path) -> None:
         for folder in (hold.parent, hold, hold / "log"):
             folder.mkdir(mode=0o700, exist_ok=True)
         link_log(directory, hold)
-        # The hold lacks segments that were deleted before its folder existed. By this mark, the log begins after them.
+        # The hold lacks segments that were deleted before its directory existed. The copied mark says that the log
+        # begins after them.
         shutil.copyfile(directory / "log" / MARK_NAME, hold / "log" / MARK_NAME)
         link_log(directory, hold)
         shutil.rmtree(hold / "tables", ignore_errors=True)
@@ -61,7 +63,7 @@ def make_base(directory: Path, hold: Path) -> None:
 
 
 def link_log(directory: Path, hold: Path) -> None:
-    """Add the segments that the node has now. Raises OSError."""
+    """Link the node's current log segments into a hold. Raises OSError."""
     _link((directory / "log").glob(f"*{SEGMENT_SUFFIX}"), hold / "log")
 
 

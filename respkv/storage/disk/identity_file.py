@@ -1,8 +1,11 @@
-"""The small file `identity`, by which a start notices that its directory is a copy. `copies` has the rules.
+"""The small file `identity`, by which a starting node detects that its directory is a copy.
 
-Rule 1: the file describes itself. So one rename replaces both the file and what is saved about it, and no crash makes a
-directory look like a copy.
-Rule 2: the small file `inode` stays as release 0.5.0 expects it.
+The file holds file system metadata, such as inode numbers and birth times, that copying does not preserve. This module
+reads and saves the metadata, and `copies` compares it.
+
+Rule 1: The file holds its own metadata. So one rename replaces both the file and what is saved about it, and no crash
+makes a directory look like a copy.
+Rule 2: The small file `inode` is still written as release 0.5.0 expects it.
 """
 
 from __future__ import annotations
@@ -53,7 +56,8 @@ def save_identity(directory: Path, small_files: Mapping[str, bytes]) -> dict[str
         if small_files.get(INODE_NAME) != inode:
             write_atomic(path.with_name(INODE_NAME), inode)
         if IDENTITY_NAME not in small_files:
-            # A copy from before the upgrade lacks the file. Written over this directory, it changes the lock's mtime.
+            # A copy from before the upgrade has no `identity` to replace ours. Touch the lock, so that restoring such a
+            # copy over this directory changes the lock's mtime.
             with _opened(lock) as descriptor:
                 os.utime(descriptor)
                 os.fsync(descriptor)
@@ -66,7 +70,8 @@ def save_identity(directory: Path, small_files: Mapping[str, bytes]) -> dict[str
 def _was_copied_before_upgrade(directory: Path, saved_inode: bytes) -> bool:
     """Return whether a directory of release 0.5.0 or earlier is a copy. These releases saved only the lock's inode.
 
-    A node creates the lock before it writes other files. In a copy that preserves mtimes, the lock is newer than they.
+    A node creates the lock before it writes other files. In a copy that preserves mtimes, the lock's birth time is
+    later than the mtimes of all those files.
     """
     with _opened(directory / LOCK_NAME) as descriptor:
         inode, birth_ns = os.fstat(descriptor).st_ino, _birth_ns(descriptor)
@@ -96,7 +101,7 @@ def _birth_ns(descriptor: int) -> int | None:
 
 
 def _generation(descriptor: int) -> int | None:
-    """Return the number by which a file system tells apart the files that have had one inode number."""
+    """Return the inode generation, which distinguishes files that have reused one inode number."""
     try:
         answer = fcntl.ioctl(descriptor, _FS_IOC_GETVERSION, bytes(_LONG_BYTES))
     except OSError:

@@ -1,13 +1,16 @@
-"""The commit log. A write is acknowledged only after it was appended here.
+"""The commit log (the write-ahead log). A write is acknowledged only after it was appended here.
+
+The log is a series of segment files. After each sync, the durable mark (see `mark`) records how far it is on disk. Old
+segments are deleted once the tables have their writes.
 
 Rule 1: After a failed write or sync the log cannot be used any more, and nothing is retried. The kernel may have marked
 the lost pages as clean, so a second sync would succeed although data is missing (PostgreSQL's "fsyncgate").
 Rule 2: Nothing is appended to a file that another process wrote. Each start begins a new segment.
-Rule 3: The mark is durable before anyone is told that the records below it are. So damage can be told from the torn
-tail of a power cut.
+Rule 3: The mark is synced before the records below it are reported as durable. So recovery can distinguish damage from
+the torn tail that a power cut leaves.
 
 `append_all` and `rotate` belong to the thread of the event loop. `sync` and `drop_below` may run in another thread at
-the same time. A lock lets only one of them run at once.
+the same time. A lock keeps `sync` and `drop_below` from overlapping each other.
 """
 
 from __future__ import annotations
@@ -48,7 +51,7 @@ class _Segment:
         self.size_bytes = size_bytes
         self.seed = 0
         self.descriptor = -1
-        """Only segments that this process has begun are open, until they are complete and synced."""
+        """The open file, or -1. Only segments that this process has begun are open, until they are full and synced."""
         self.name_is_durable = False
 
 
@@ -72,7 +75,7 @@ class CommitLog:
                 for kept in recovery.kept_segments
             ]
         )
-        # The start of the old mark stays. If segments are missing, the next start has to notice it again.
+        # Keep the old mark's start position. If segments are missing, the next start has to notice it again.
         self._mark = replace(recovery.mark, sequence=recovery.mark.sequence + 1, position=self.position)
         self._mark_file = MarkFile(self._directory, self._mark)
         self._segment = self._begin_segment(recovery.next_segment)
@@ -88,7 +91,7 @@ class CommitLog:
     def append_all(self, records: list[tuple[int, bytes]]) -> int:
         """Append (kind, body) pairs with one write. Returns the position after the last one.
 
-        They survive the end of the process now, and a power cut after the next sync.
+        The records now survive a crash of the process. They survive a power cut after the next sync.
         """
         if self._broken is not None:
             raise self._broken
@@ -107,7 +110,8 @@ class CommitLog:
                 parts = [b"".join(parts)]
             written_bytes = os.writev(segment.descriptor, parts)
             if written_bytes != total_bytes:
-                # The disk is nearly full, or there were more than 2 GiB. The next call will tell.
+                # A short write: the disk is nearly full, or there were more than 2 GiB. `write_all` either finishes it
+                # or raises the error.
                 write_all(segment.descriptor, b"".join(parts)[written_bytes:])
         except OSError as error:
             raise self._break(f"cannot append to {segment.path}: {error}") from error

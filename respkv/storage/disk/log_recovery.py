@@ -1,10 +1,13 @@
-"""Read the commit log when a node starts, after a crash, a power cut or damage.
+"""Reads the commit log when a node starts, also after a crash, a power cut or damage.
 
-Rule 1: Records behind the durable mark may be unreadable after a power cut. The log is cut at the first unreadable one,
-so that what remains is exactly what was appended up to there.
-Rule 2: Unreadable records below the mark are damage. All other records are still returned, and `damages` names what is
-lost.
-Rule 3: Reading changes nothing on the disk. `cut` does that, once the caller has decided to continue.
+The durable mark (see `mark`) says up to which position the log was synced. That decides whether an unreadable record is
+a harmless *torn tail* or lost data.
+
+Rule 1: Records after the durable mark may be unreadable after a power cut. The log is truncated at the first unreadable
+one, so that what remains is exactly what was appended up to there.
+Rule 2: Unreadable records before the mark are damage. All other records are still returned, and `damages` reports what
+is lost.
+Rule 3: Reading changes nothing on the disk. `cut` truncates the log, once the caller has decided to continue.
 """
 
 from __future__ import annotations
@@ -65,11 +68,11 @@ class _Found:
     number: int
     path: Path
     size_bytes: int
-    """Without a torn tail, once that was found."""
+    """The size of the file. Once a torn tail is found, it is no longer included."""
     header: SegmentHeader | None = None
     problem: str = ""
     first_position: int = 0
-    """Known once the records before it were read."""
+    """The log position at which the segment begins. Known once the records before it were read."""
 
 
 class LogRecovery:
@@ -82,7 +85,7 @@ class LogRecovery:
         self.is_complete = False
         self.damages: list[Damage] = []
         self.torn_tail = ""
-        """Where the log has to be cut after a power cut, and why."""
+        """Where the log has to be truncated after a power cut, and why."""
         self.mark = Mark(sequence=0, first_segment=0, start_position=0, position=0, salt=b"", owner=owner)
         """The newest mark, or a substitute if there is none."""
         self._durable_position = 0
@@ -91,10 +94,10 @@ class LogRecovery:
         self._found = [found for found in segments if found.number >= self.mark.first_segment]
         self.kept_segments: list[_Found] = []
         self._rejected = [found for found in segments if found.number < self.mark.first_segment]
-        """What `cut` deletes: what an interrupted deletion has left, and the segments behind a torn tail."""
+        """The segments that `cut` deletes: leftovers of an interrupted deletion, and segments after a torn tail."""
         self.next_segment = max([self.mark.first_segment, *(found.number for found in segments)]) + 1
         self.is_new = not self.mark.salt and not self._found and not self.damages
-        """Whether there is nothing here that belongs to a log."""
+        """Whether the directory has no trace of a log."""
         self._read_headers()
         self.position = self.mark.start_position
 
@@ -120,7 +123,7 @@ class LogRecovery:
         self.is_complete = True
 
     def cut(self) -> None:
-        """Delete what was rejected, and make the rest durable, because the next mark will cover it."""
+        """Delete the rejected segments and the torn tail, and sync the rest, because the next mark will cover it."""
         with trying_to(f"cut the log in {self.directory}"):
             for found in reversed(self._rejected):
                 found.path.unlink(missing_ok=True)
@@ -148,8 +151,8 @@ class LogRecovery:
         self.mark = marks[0]
         self._durable_position = self.mark.position
         if len(marks) == 1:
-            # The damaged slot may have held the newer mark. It is no effect of a power cut, because disks write so few
-            # bytes in one step.
+            # The damaged slot may have held the newer mark. A power cut cannot cause this, because disks write so few
+            # bytes atomically.
             self._lose_end("one slot of the durable mark is damaged")
 
     def _lose_end(self, reason: str) -> None:
@@ -177,7 +180,10 @@ class LogRecovery:
                 found.problem = f"segment {found.number} belongs to another log"
 
     def _substitute_mark(self) -> None:
-        """Take the salt of most headers, and begin with the first segment that has it. A new log gets a random salt."""
+        """Make up for a missing mark: use the most common salt of the headers, and start at its first segment.
+
+        A new log gets a random salt.
+        """
         if self._found and not self.damages:
             self._lose_end("the durable mark is missing")
         headers = [found.header for found in self._found if found.header]
@@ -199,9 +205,9 @@ class LogRecovery:
         found.header = header
 
     def _enter(self, found: _Found) -> bool:
-        """Continue at the beginning of a segment.
+        """Move the position to the beginning of a segment, and record any gap or bad header as damage.
 
-        Returns False if the segment does not fit and lies behind the mark.
+        Returns False if the segment does not follow the previous one and lies after the durable mark.
         """
         first_position = found.header.first_position if found.header else self.position
         if first_position == self.position and not found.problem:
@@ -260,7 +266,7 @@ class LogRecovery:
             self._lose_rest(found, base=base, offset=offset, end_offset=end_offset, reason=str(error))
 
     def _lose_rest(self, found: _Found, *, base: int, offset: int, end_offset: int, reason: str) -> None:
-        """Skip the rest of a segment. It is damage up to the mark, and a torn tail behind it."""
+        """Skip the rest of a segment. It counts as damage up to the durable mark, and as a torn tail after it."""
         end_position = base + end_offset
         if self.position < self._durable_position:
             self._damage(end_position, reason)
@@ -273,7 +279,7 @@ class LogRecovery:
 
 
 def _read_record(file: BinaryIO, *, seed: int, offset: int, end_offset: int) -> tuple[int, bytes] | None:
-    """Read the record at the present place of the file, or return None if it is unreadable."""
+    """Read the record at the current offset of the file, or return None if it is unreadable."""
     header = file.read(RECORD_OVERHEAD_BYTES)
     if len(header) < RECORD_OVERHEAD_BYTES:
         return None
@@ -287,7 +293,7 @@ def _read_record(file: BinaryIO, *, seed: int, offset: int, end_offset: int) -> 
 
 
 def _next_good_record(file: BinaryIO, *, seed: int, offset: int, end_offset: int) -> int | None:
-    """Find the next readable record. Its checksum depends on its place, so no other bytes can pass for it."""
+    """Return the offset of the next readable record. Checksums cover the offset, so no other bytes can pass for one."""
     file.seek(offset)
     rest = file.read(end_offset - offset)
     view = memoryview(rest)

@@ -1,8 +1,8 @@
-"""The durable mark says how far the commit log is on the disk.
+"""The durable mark says how far the commit log is synced to disk.
 
-The file has two slots that are overwritten in turn, each with one synchronous write. This took 124 us, while replacing
-the file took 473 us. It is as safe: a mark fits into a sector, which disks write in one step. If one tore all the same,
-the other slot would still have the previous mark, and the damage would be noticed.
+The file has two slots that are overwritten alternately, each with one synchronous write. This took 124 us, while
+replacing the file took 473 us. It is just as safe: a mark fits into a sector, which disks write atomically. If a write
+were torn anyway, the other slot would still have the previous mark, and the damage would be noticed.
 """
 
 from __future__ import annotations

@@ -1,26 +1,24 @@
 """The sorted tables: RocksDB, used through rocksdict.
 
-`row_keys` has the keys of the rows. The write-ahead log is off, because the commit log keeps everything until
+`row_keys` has the keys of the rows. RocksDB's own write-ahead log is off, because the commit log keeps everything until
 `write_out` has returned.
 
-These properties of rocksdict 0.3.29 were measured. They decide who may call what:
+These properties of rocksdict 0.3.29 were measured. They decide which thread may call what:
 
 - `write`, `purge_below` and scans hold the GIL while they work. The event loop calls them, in batches of far less than
-a millisecond.
-  `get_many` and `write_out` release the GIL and belong in a thread.
+  a millisecond. `get_many` and `write_out` release the GIL and belong in a thread.
 - `key_may_exist` looks only into the write buffers, the filters and the block cache, so it never waits for the disk.
-Blocks enter the cache when `get_many` or a scan has read them and checked their checksums.
+  Blocks enter the cache when `get_many` or a scan has read them and checked their checksums.
 - `key_may_exist(fetch=True)` leaks 32 bytes whenever it finds that a row is absent. With `fetch=False` it does the same
-look-up and leaks nothing. `tools/leaks.py` checks all calls of this file for leaks.
+  look-up and leaks nothing. `tools/leaks.py` checks all calls of this file for leaks.
 - If RocksDB would delay or stop a write, it fails with "Result incomplete" and has changed nothing. The batch has to be
-built again.
+  built again.
 - `items()` ends silently at a damaged block. Only an iterator from `iter()` can be asked for its status.
 - An iterator points into the bytes of its upper bound without owning them, so its `ReadOptions` must live as long as
-the iterator.
-  (`set_iterate_lower_bound` sets the upper bound.)
+  the iterator. (`set_iterate_lower_bound` sets the upper bound.)
 - When a database is opened again, options are ignored unless they are also given for the column family.
-- A step of an iterator passes deleted rows at about a microsecond each. With a limit on them it ends with "Result
-incomplete", and does not tell where it was.
+- A step of an iterator passes deleted rows at about a microsecond each. With a limit on skipped rows it fails
+  with "Result incomplete", and does not report how far it got.
 - Without raw mode rocksdict unpickles the values that it reads, which runs code from a file.
 """
 
@@ -55,8 +53,8 @@ _BLOOM_BITS_PER_KEY: Final = 10
 _BLOCK_BYTES: Final = 16 << 10
 _ZSTD_LEVEL: Final = 1
 _ZSTD_WINDOW_BITS: Final = -14  # RocksDB's default.
-# With RocksDB's defaults (4 files, 256 MB), each 40 MB of new rows rewrote all of the first level. These took a third
-# less processor time, and wrote 40 % less.
+# With RocksDB's defaults (4 files, 256 MB), each 40 MB of new rows rewrote all of the first level. The values below
+# took a third less CPU time, and wrote 40 % less.
 _LEVEL0_FILES: Final = 8
 _FIRST_LEVEL_BYTES: Final = 128 << 20
 _MEMTABLE_FILTER_RATIO: Final = 0.02
@@ -67,7 +65,8 @@ _OPEN_FILES_MAX: Final = 16384
 # A freeze fills one buffer while two others are being written.
 _WRITE_BUFFERS_MAX: Final = 3
 _BUFFER_FULL_RATIO: Final = 0.8
-"""RocksDB takes memory for a write buffer in blocks of up to an eighth, and ends the buffer within its last block."""
+"""RocksDB allocates a write buffer in blocks of up to an eighth of its size, and may switch to a new buffer anywhere in
+the last block."""
 _BUFFER_BYTES_PER_ROW: Final = 64
 _LOG_FILE_BYTES_MAX: Final = 1 << 20
 # A file with this share of deletions is compacted, which frees its space. Changes of large collections delete one row
@@ -87,7 +86,7 @@ def open_files_allowed() -> int:
 
 
 class _TooManyDeletedError(Exception):
-    """A step of an iterator has met more deleted rows than it may pass."""
+    """One step of an iterator had to skip more deleted rows than its limit allows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,15 +102,15 @@ class Tables:
     """One RocksDB in a directory."""
 
     def __init__(self, directory: Path, options: TablesOptions | None = None, *, is_read_only: bool = False) -> None:
-        """Open the tables, or create empty ones unless they are only read."""
+        """Open the tables. If there are none, create empty ones, unless `is_read_only`."""
         options = options or TablesOptions()
         # RocksDB would create a new database here and delete the files that it does not know.
         if not (directory / "CURRENT").exists() and any(directory.glob("*.sst")):
             raise DamageError(f"cannot open the tables: {directory} has table files, but no file CURRENT")
-        # RocksDB would let every user of the machine read them.
+        # If RocksDB created the directory, every user of the machine could read it.
         make_directory(directory)
         with suppress(PermissionError):
-            # The directory may exist already, with other rights.
+            # The directory may exist already, with other permissions.
             directory.chmod(0o700)
         opened = _rocksdb_options(options)
         with _explained("open the tables"):
@@ -124,9 +123,9 @@ class Tables:
         self._span = 1 << 8 * _PREFIX_BYTES
         """The width of the last range of prefixes that had to be narrowed because of its deleted rows."""
         self.cached_reads_total = 0
-        """How often `get_cached` has had an answer."""
+        """How many calls of `get_cached` were answered without the disk."""
         self.newest = NewestStamp(row=None, watermark=None)
-        """A node calls `read_newest` before it writes."""
+        """The newest stamp in the tables. A node calls `read_newest` to load it before it writes."""
 
     def read_newest(self) -> None:
         self.newest = NewestStamp(row=self.get_raw(NEWEST_ROW), watermark=self.watermark())
@@ -140,7 +139,8 @@ class Tables:
     def get_cached(self, partition: int, key: bytes) -> bytes | None:
         """Return a record without waiting: ABSENT if there is no such row, or None if only `get_many` can tell."""
         row = row_key(in_tables(partition), key)
-        # Fetching an absent row leaks. This look-up also finds deleted rows, and false positives in cached blocks.
+        # `fetch=True` leaks memory for an absent row, so check without it first. This check also recognizes deleted
+        # rows, and the filter's false positives if their blocks are cached.
         if not self._rocksdb.key_may_exist(row):
             self.cached_reads_total += 1
             return ABSENT
@@ -162,21 +162,21 @@ class Tables:
         return content
 
     def write(self, batch: Sequence[Row]) -> bool:
-        """Write or delete rows in one step. Returns False if RocksDB takes no writes now; then nothing was written.
+        """Write or delete rows atomically. Returns False, having written nothing, if RocksDB is stalling writes.
 
-        The rows are sorted, because that saves a sixth of the time in RocksDB's memtable. Of several rows with
-        one key, the last one counts.
+        The rows are sorted, because that saves a sixth of the time in RocksDB's memtable. Of several rows with one key,
+        the last one counts.
         """
         return self.write_raw(sorted(_raw(batch) + _raw(self.newest.rows_with(batch)), key=itemgetter(0)))
 
     def may_fill_buffer(self, size: int, *, rows_count: int) -> bool:
-        """Return whether RocksDB may begin to write its write buffer to a file after some more rows."""
+        """Return whether writing `rows_count` rows of `size` bytes in total may make RocksDB flush its write buffer."""
         used_bytes = self._number("cur-size-active-mem-table") + size + _BUFFER_BYTES_PER_ROW * rows_count
         return used_bytes > _BUFFER_FULL_RATIO * self._buffer_bytes
 
     def end_buffer(self) -> None:
-        """Let further rows go to a new write buffer. Call it in a thread: it waits while RocksDB is behind."""
-        # RocksDB ends a full buffer by itself.
+        """Switch to a new write buffer. Call it in a thread: it waits while RocksDB is behind with flushes."""
+        # RocksDB switches by itself when the buffer is full.
         if self._number("cur-size-active-mem-table") < self._buffer_bytes:
             with _explained("flush the tables"):
                 self._rocksdb.flush(wait=False)
@@ -228,7 +228,7 @@ class Tables:
         return rows, None
 
     def rows(self, first: int = 0, end: int = META_PARTITION) -> Iterator[tuple[int, bytes, bytes]]:
-        """Yield (number of the partition in the tables, key, record) of the rows with numbers in a range, in order.
+        """Yield (number of the partition in the tables, key, record) for a range of partition numbers, in order.
 
         It holds the GIL, so only a starting node may call it.
         """
@@ -244,13 +244,13 @@ class Tables:
         rows_max: int,
         roots: list[tuple[int, bytes]] | None = None,
     ) -> bytes | None:
-        """Check some rows of these partitions, and delete those with stamps below this one.
+        """Check a batch of rows of these partitions, and delete the rows whose stamps are below `stamp`.
 
         The roots of large collections stay, because the node needs them to delete their sections. Their partitions and
         keys are appended to `roots`.
 
-        Returns the place to continue at, or None at the end. Checking and deleting happen in one step, so that no newer
-        record can come in between. If RocksDB takes no writes now, `first` is returned.
+        Returns the key prefix to continue at, or None at the end. Checking and deleting happen in one step, so that no
+        newer record can be written in between. If RocksDB is stalling writes, `first` is returned.
         """
         assert len(stamp) == STAMP_BYTES
         start, end = _PREFIX.pack(in_tables(partitions[0]), 0), _PREFIX.pack(in_tables(partitions[-1]) + 1, 0)
@@ -273,7 +273,7 @@ class Tables:
         return self._walk(first, end=end, backwards=backwards)
 
     def write_raw(self, rows: Sequence[tuple[bytes, bytes | None]]) -> bool:
-        """Write or delete rows, given their keys in RocksDB. Returns False if RocksDB takes no writes now."""
+        """Write or delete rows, given their keys in RocksDB. Returns False if RocksDB is stalling writes."""
         batch = rocksdict.WriteBatch(raw_mode=True)
         put, delete = batch.put, batch.delete
         for key, record in rows:
@@ -291,7 +291,7 @@ class Tables:
         return True
 
     def write_watermark(self, content: bytes) -> bool:
-        """Write a row about the tables themselves. Once it is durable, so is everything that was written before it."""
+        """Record how much of the log the tables cover. Once this row is durable, so is everything written before it."""
         return self.write_raw([(_WATERMARK_KEY, content), *_raw(self.newest.rows_with_watermark(content))])
 
     def watermark(self) -> bytes | None:
@@ -307,13 +307,13 @@ class Tables:
         return self._number("total-sst-files-size")
 
     def memory_bytes(self) -> int:
-        """What the filters and indexes of the open files take in memory, outside the block cache."""
+        """The memory used by the filters and indexes of the open files, outside the block cache."""
         return self._number("estimate-table-readers-mem")
 
     def compaction_bytes_max(self, coming_bytes: int) -> int:
-        """How much space a compaction may need, after `coming_bytes` more were written.
+        """Return how much free disk space a compaction may need, after `coming_bytes` more were written.
 
-        It deletes old files only at its end.
+        A compaction deletes its input files only at its end.
         """
         return min(self.size_bytes() + coming_bytes, _COMPACTION_BYTES_MAX)
 
@@ -332,7 +332,7 @@ class Tables:
         }
 
     def close(self) -> None:
-        """Close the tables, without what was not written out. No other thread may use them."""
+        """Close the tables. Writes since the last `write_out` may be lost. No other thread may use the tables."""
         with _explained("close the tables"):
             self._rocksdb.close()
 
@@ -371,7 +371,10 @@ def _raw(rows: Sequence[Row]) -> list[tuple[bytes, bytes | None]]:
 
 @contextmanager
 def _explained(action: str) -> Iterator[None]:
-    """Tell damage from other failures. rocksdict raises plain exceptions, whose texts begin with RocksDB's status."""
+    """Raise DamageError for corruption, and StorageError for other failures.
+
+    rocksdict raises plain exceptions, whose texts begin with RocksDB's status.
+    """
     try:
         yield
     except Exception as error:

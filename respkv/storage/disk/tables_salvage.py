@@ -1,11 +1,12 @@
 """Copy what can still be read of damaged tables into new ones.
 
-A damaged block hides some rows that stand next to each other. Its partition is read from both ends up to the damage.
+A damaged block makes a run of adjacent rows unreadable. So its partition is read from both ends up to the damage.
 
-Rule 1: A large collection is copied whole or not at all. A root without one of its units would end the node again.
+Rule 1: A large collection is copied whole or not at all. A root that lacks one of its units (pages, sections and
+blocks) would crash the node again.
 Rule 2: Units are looked up by the numbers in their roots and pages. A scan would fail in the whole range of keys that
 a damaged block spans, which can be all units of older files. A look-up fails only for the rows of that block.
-Rule 3: Units that no root lists are left behind, such as scratch rows. So the new tables need no entries of
+Rule 3: Units that no root lists, such as scratch rows, are not copied. So the new tables need no entries of
 `dropped_rows`, only its counter.
 """
 
@@ -92,8 +93,8 @@ def _usable_rows(source: Tables, saved: Salvage) -> Iterator[RawRow]:
                 next_number = max(next_number, highest + 1, root_number(record) + 1)
                 for number, content in _units(source, record):
                     yield row_key(UNITS_PARTITION, number_key(number)), content
-            # Without the newest stamp, a start reads all rows, and finds the large collections of formats before 8 that
-            # have lost sections.
+            # Leave out the row with the newest stamp. The next start then reads all rows, and finds the large
+            # collections of formats before 8 that have lost sections.
             if key != NEWEST_ROW:
                 yield key, record
     # Tables of an earlier format must not get this row.
