@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 import shutil
@@ -165,13 +166,19 @@ def test_damage_without_another_copy_needs_accept_data_loss(tmp_path: Path) -> N
         assert node.ask("GET", "new") == b"x"
 
 
+def exit_code_after(node: NodeProcess, commands: bytes) -> int:
+    """Send commands that make a node write. A write of its own may stop it before, or while, they arrive."""
+    with contextlib.suppress(ConnectionError), node.connect() as wire:
+        wire.send(commands)
+        node.wait_ended()
+    return node.wait_ended()
+
+
 def test_a_failed_write_stops_the_node(tmp_path: Path) -> None:
     with running_cluster(tmp_path, count=1) as cluster:
         node = cluster[0]
         (node.folder / "state").rename(node.folder / "state.away")
-        with node.connect() as wire:
-            wire.send(packed("CONFIG", "SET", "request-timeout", "1500"))
-            assert node.wait_ended() == EXIT_DISK
+        assert exit_code_after(node, packed("CONFIG", "SET", "request-timeout", "1500")) == EXIT_DISK
         assert f"the disk failed, stopping without a retry: cannot write {node.folder}/state/" in node.log()
 
 
@@ -183,9 +190,8 @@ def test_tables_that_vanish_stop_the_node(tmp_path: Path) -> None:
         # The node may write a file there while it is deleted.
         while tables.exists():
             shutil.rmtree(tables, ignore_errors=True)
-        with node.connect() as wire:
-            wire.send(b"".join(packed("SET", f"key:{number}", "x" * 1000) for number in range(3000)))
-            assert node.wait_ended() == EXIT_DISK
+        writes = b"".join(packed("SET", f"key:{number}", "x" * 1000) for number in range(3000))
+        assert exit_code_after(node, writes) == EXIT_DISK
         assert "the disk failed, stopping without a retry: cannot flush the tables: " in node.log()
         assert "not starting" not in node.log()
 
