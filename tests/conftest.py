@@ -9,6 +9,7 @@ from __future__ import annotations
 import gc
 import os
 import signal
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from hypothesis import HealthCheck, settings
 
 from respkv.compilation import SWITCH, compiled_folder
 from tests.support.stock import stock_server
+from tests.support.timing import Timing
 from tools.cluster.forks import wants_compiled
 from tools.cluster.harness import Cluster, running_cluster, wait_until
 from tools.programs import LARGE_CLIENTS, advice, find
@@ -47,6 +49,8 @@ settings.load_profile("seeded")
 # By default, the collector takes a tenth of the time of the tests.
 gc.set_threshold(20_000, 10, 10)
 
+OTHER_WORKERS = 2
+"""So many workers run no real nodes. They use the CPU time that the others leave while they wait."""
 NICENESS = 10
 QUICK_EXAMPLES_DIVISOR = 10
 QUICK_EXAMPLES_MIN = 5
@@ -59,6 +63,12 @@ SHARED_CLUSTER = pytest.StashKey[Cluster]()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--require-programs", action="store_true", help="fail the tests that need a missing program")
+    parser.addoption("--timing", action="store_true", help="show the time of each worker and folder")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("timing"):
+        config.pluginmanager.register(Timing())
 
 
 def pytest_sessionstart() -> None:
@@ -71,7 +81,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     mark_slow_cases(items)
     if config.getoption("markexpr") == "not slow":
         play_fewer_examples(items)
-    group_real_nodes(items)
+    group_real_nodes(items, workers_count=int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")))
 
 
 def mark_slow_cases(items: list[pytest.Item]) -> None:
@@ -94,14 +104,22 @@ def play_fewer_examples(items: list[pytest.Item]) -> None:
             test._hypothesis_internal_use_settings = settings(full, max_examples=count)
 
 
-def group_real_nodes(items: list[pytest.Item]) -> None:
-    """Keep tests with real nodes on one worker. Those with the shared cluster come first."""
+def group_real_nodes(items: list[pytest.Item], *, workers_count: int) -> None:
+    """Divide the files with real nodes among all workers but two. Those with the shared cluster come first, on one."""
     sharing = {item.path for item in items if "shared_cluster" in getattr(item, "fixturenames", ())}
     items.sort(key=lambda item: item.path not in sharing)
+    counts = Counter(item.path for item in items if item.get_closest_marker("cluster"))
+    # Most tests on the shared cluster are short, so they count a third.
+    loads = [sum(counts[path] for path in sharing) // 3] + [0] * (workers_count - OTHER_WORKERS - 1)
+    groups = dict.fromkeys(sharing, 0)
+    for path, count in counts.most_common():
+        if path not in sharing:
+            groups[path] = loads.index(min(loads))
+            loads[groups[path]] += count
     for item in items:
         item.stash[SHARES_CLUSTER] = item.path in sharing
         if item.get_closest_marker("cluster"):
-            item.add_marker(pytest.mark.xdist_group("cluster"))
+            item.add_marker(pytest.mark.xdist_group(f"cluster{groups[item.path]}"))
 
 
 def pytest_collection_finish() -> None:
@@ -129,7 +147,7 @@ def share_processor(item: pytest.Item) -> None:
     if "shared_cluster" in getattr(item, "fixturenames", ()):
         assert item.get_closest_marker("cluster"), "a test with real nodes needs the marker `cluster`"
     if "PYTEST_XDIST_WORKER" in os.environ and not item.get_closest_marker("cluster"):
-        # This cannot be undone. The group with real nodes is the largest, so it is the first that its worker gets.
+        # This cannot be undone. The groups with real nodes are the largest, so their workers begin with them.
         os.setpriority(os.PRIO_PROCESS, 0, max(NICENESS, os.getpriority(os.PRIO_PROCESS, 0)))
     # Even while it is idle, it takes a fifth of a core.
     if SHARED_CLUSTER in item.config.stash and not item.stash[SHARES_CLUSTER]:

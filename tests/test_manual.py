@@ -15,12 +15,10 @@ Rule 2: Readers would type the same, except for ports, process ids, the folder a
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import os
 import re
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -28,7 +26,6 @@ import warnings
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from random import SystemRandom
 
 import pytest
 
@@ -36,6 +33,7 @@ from respkv.cli.processes import dying_with
 from respkv.config.conf_file import configure
 from respkv.config.directives import lookup
 from respkv.config.eviction import EVICTION_POLICIES
+from tools.cluster.harness import free_run
 from tools.generate_readme import MANUAL, PAGES, README, ROOT, generated
 
 LANGUAGES = {"console", "sh", "python", "conf", "text"}
@@ -47,9 +45,6 @@ HOST = "127.0.0.1"
 FIRST_PORT = 7001
 PORTS_COUNT = 7
 """Five nodes are there all the time, and two are added for a while."""
-CLUSTER_PORT_OFFSET = 10000
-# Nodes also need these ports + 10000. Both ranges are below the one that the kernel uses for outgoing connections.
-FIRST_PORTS = range(20000, 22700, PORTS_COUNT)
 
 UP = "./tools/respkv up"
 READY = "Ctrl-C stops all nodes."
@@ -137,17 +132,6 @@ def prints(expected: str, printed: str) -> bool:
     )
 
 
-def free_first_port() -> int:
-    """The first of some consecutive free ports, whose cluster ports are free too."""
-    for first in SystemRandom().sample(FIRST_PORTS, len(FIRST_PORTS)):
-        with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
-            for port in range(first, first + PORTS_COUNT):
-                for each in (port, port + CLUSTER_PORT_OFFSET):
-                    stack.enter_context(socket.socket()).bind((HOST, each))
-            return first
-    raise AssertionError("no free ports")
-
-
 def is_running(process_id: str) -> bool:
     """Whether a process exists, and is not a zombie."""
     try:
@@ -161,7 +145,7 @@ class Reader:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.first_port = free_first_port()
+        self.first_port = free_run(PORTS_COUNT)
         self.process_ids: dict[str, str] = {}
         self.started: list[subprocess.Popen[bytes]] = []
         for name in ("tools", "conf", ".venv"):

@@ -9,8 +9,8 @@ import pytest
 
 from respkv.cli.legacy import Restart
 from respkv.cli.output import EXIT_PROBLEM
-from tests.support.supervisor import ask, free_run, supervised
-from tools.cluster.harness import PATIENCE_S, wait_until
+from tests.support.supervisor import ask, supervised
+from tools.cluster.harness import PATIENCE_S, free_run, wait_until
 
 
 def test_the_delay_doubles_until_a_node_has_run_for_a_minute():

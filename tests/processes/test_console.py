@@ -22,8 +22,8 @@ from respkv.cli.console.slow_commands import RETRY_S, SlowCommands
 from respkv.cli.processes import dying_with
 from respkv.client.connection import Address, connect
 from tests.support.http_client import request
-from tests.support.supervisor import ask, free_run, supervised
-from tools.cluster.harness import HOST, PATIENCE_S, ROOT, Cluster, wait_until
+from tests.support.supervisor import ask, supervised
+from tools.cluster.harness import HOST, PATIENCE_S, ROOT, Cluster, free_run, wait_until
 
 pytestmark = pytest.mark.cluster
 

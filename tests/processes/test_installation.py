@@ -15,8 +15,8 @@ import pytest
 
 from respkv.cli.conf_files import conf_files
 from respkv.compilation import compiled_folder
-from tests.support.supervisor import ask, free_run, supervised
-from tools.cluster.harness import ROOT, wait_until
+from tests.support.supervisor import ask, supervised
+from tools.cluster.harness import ROOT, free_run, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster]
 

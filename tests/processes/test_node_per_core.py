@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tools.cluster.harness import ROOT, NodeProcess, free_ports, running_cluster
+from tools.cluster.harness import ROOT, NodeProcess, free_run, running_cluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -29,8 +29,7 @@ def node_of_unit(root: Path, *, host: str, port: int) -> NodeProcess:
 
 
 def test_the_copies_of_each_key_are_on_different_machines(tmp_path: Path) -> None:
-    # Their cluster ports lie below those that the kernel uses for outgoing connections.
-    ports = [port for port in free_ports(200) if port < 22000][:2]
+    ports = [first := free_run(2), first + 1]
     listed = " ".join(f"{host}:{port}" for host in MACHINES for port in ports)
     with running_cluster(tmp_path, count=1, start=False) as cluster:
         cluster.nodes.clear()

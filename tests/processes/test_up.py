@@ -17,8 +17,8 @@ import pytest
 from respkv.cli.output import EXIT_PROBLEM
 from respkv.cli.processes import dying_with
 from tests.support import command_line
-from tests.support.supervisor import ask, free_run, supervised
-from tools.cluster.harness import PATIENCE_S, ROOT, wait_until
+from tests.support.supervisor import ask, supervised
+from tools.cluster.harness import PATIENCE_S, ROOT, free_run, wait_until
 from tools.cluster.wire import wire_to
 
 pytestmark = pytest.mark.cluster

@@ -6,34 +6,17 @@ import contextlib
 import os
 import re
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from random import SystemRandom
 from typing import IO
 
 from respkv.cli.processes import dying_with
-from tools.cluster.harness import HOST, PATIENCE_S, PORTS, ROOT
+from tools.cluster.harness import PATIENCE_S, ROOT
 from tools.cluster.wire import wire_to
 
-OFFSET = 10_000
 RESPKV = (sys.executable, "-m", "respkv")
-
-
-def free_run(count: int) -> int:
-    """Return the first of several consecutive ports that are free, and whose cluster ports are free."""
-    for first in SystemRandom().sample(range(PORTS.start, PORTS.stop - count), 200):
-        with contextlib.ExitStack() as stack:
-            try:
-                for port in range(first, first + count):
-                    for each in (port, port + OFFSET):
-                        stack.enter_context(socket.socket()).bind((HOST, each))
-            except OSError:
-                continue
-            return first
-    raise AssertionError("no free ports")
 
 
 class Supervisor:

@@ -11,11 +11,11 @@ from respkv import formats
 from respkv.storage.disk.directory import state_path
 from respkv.storage.disk.files import write_atomic
 from respkv.storage.disk.format_file import read_format
-from tests.support.supervisor import free_run, supervised
+from tests.support.supervisor import supervised
 from tests.upgrades import contents, stored
 from tests.upgrades.contents import run
 from tests.upgrades.releases import FORMAT_1, FORMAT_2
-from tools.cluster.harness import running_cluster, wait_until
+from tools.cluster.harness import free_run, running_cluster, wait_until
 from tools.cluster.wire import wire_to
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

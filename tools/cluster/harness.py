@@ -41,8 +41,12 @@ from tools.cluster.wire import Wire, Word, wire_to
 
 ROOT = Path(__file__).parents[2]
 HOST = "127.0.0.1"
-# Below the ports that the kernel uses for outgoing connections.
-PORTS = range(20000, 32000)
+CLUSTER_PORT_OFFSET = 10_000
+_SHARES, _BLOCK = 5, 500
+_WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+PORTS = [port for port in range(20000, 32500) if port // _BLOCK % _SHARES == _WORKER % _SHARES]
+"""Below the ports that the kernel uses for outgoing connections. Each worker of pytest has its own share, so that it
+never takes the port of another worker's node while that node restarts."""
 TAKEN_PORTS_MAX = 200
 _GIVEN_PORTS: deque[int] = deque(maxlen=500)
 """A node that was just started may not listen on its ports yet."""
@@ -91,6 +95,20 @@ def free_ports(count: int) -> list[int]:
             _GIVEN_PORTS.append(port)
             if len(ports) == count:
                 return ports
+    raise AssertionError("no free ports")
+
+
+def free_run(count: int) -> int:
+    """Return the first of several consecutive ports that are free, and whose default cluster ports are free too."""
+    own = set(PORTS)
+    firsts = [port for port in PORTS if {port + count - 1, port + CLUSTER_PORT_OFFSET} <= own]
+    for first in SystemRandom().sample(firsts, TAKEN_PORTS_MAX):
+        ports = [port + offset for port in range(first, first + count) for offset in (0, CLUSTER_PORT_OFFSET)]
+        with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
+            for port in ports:
+                stack.enter_context(socket.socket()).bind((HOST, port))
+            _GIVEN_PORTS.extend(ports)
+            return first
     raise AssertionError("no free ports")
 
 
