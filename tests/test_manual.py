@@ -331,7 +331,7 @@ each_page = pytest.mark.parametrize("page", PAGES, ids=name_of)
 
 @each_page
 def test_tables_match_the_code(page: Path) -> None:
-    assert generated(page.read_text()) == page.read_text(), "run tools/generate_readme.py"
+    assert generated(page.read_text()) == page.read_text(), "run tools/generate"
 
 
 @each_page

@@ -40,12 +40,12 @@ def settings_of(objects):
 
 def test_the_chart_has_the_version_and_the_directives_of_this_release():
     assert re.findall(r"^(?:appV|v)ersion: (.*)", (CHART / "Chart.yaml").read_text(), re.MULTILINE) == [__version__] * 2
-    assert NAMES.read_text() == names(), "run tools/generate_conf.py"
+    assert NAMES.read_text() == names(), "run tools/generate"
 
 
 @needs_helm
 def test_the_manifest_is_the_chart_with_its_defaults():
-    assert MANIFEST.read_text() == manifest(), "run `python -m tools.chart`"
+    assert MANIFEST.read_text() == manifest(), "run tools/generate"
 
 
 @needs_helm

@@ -167,7 +167,7 @@ def test_documentation_names_only_directives_that_exist(directive: AnyDirective)
 @pytest.mark.slow
 def test_reference_file_is_up_to_date_and_shows_every_default_but_proposes_none() -> None:
     text = CONF.read_text()
-    assert text == reference_conf(), "run tools/generate_conf.py"
+    assert text == reference_conf(), "run tools/generate"
     active = configure(["respkv.conf"], read=lambda path: [(path, text)]).values
     assert ConfLines.of(active, {}).values == {"edit-quorum": b"majority"}
     entries = [entry.split("\n")[-1].removeprefix("# ") for entry in text.strip().split("\n\n") if "Scope:" in entry]
