@@ -8,6 +8,7 @@ python tools/simulate.py --seeds 1:200 --regions          # short seeds with two
 python tools/simulate.py --seeds 1:200 --mixed            # seeds that draw all features, and how often pairs met
 python tools/simulate.py --seeds 1:200 --mixed --paged    # seeds of any kind, with mostly large collections
 python tools/simulate.py --seeds 1:200 --operator         # seeds in which an operator changes files and nodes
+python tools/simulate.py --coverage                       # check that all features, faults and their pairs happen
 python tools/simulate.py --planted                        # check that planted bugs are found
 python tools/simulate.py --planted --regions              # show how soon seeds find those that concern regions
 python tools/simulate.py --planted --mixed                # the same for those that need two features
@@ -44,15 +45,27 @@ from respkv.simulation.region_scenario import draw_regions
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.seeds import RARE, draw
 from respkv.simulation.verdict import Verdict, play
+from tools.seed_coverage import SEARCHES
 
 if "--planted" in sys.argv:
     # The only import of tests outside that folder. It needs pytest, which seeds do not.
     from tests.simulation.bug import BUGS
-    from tests.simulation.planted import MIXED_BUGS, REGION_BUGS, SCENES, expose, fails_its_scene, mixed_seeds_for
+    from tests.simulation.planted import (
+        MIXED_BUGS,
+        REGION_BUGS,
+        SCENES,
+        STOCK_BUGS,
+        expose,
+        fails_its_scene,
+        is_found_by_the_stock,
+        mixed_seeds_for,
+    )
 
 VIOLATION_CHARACTERS_MAX = 5000
 TRACE_LINES = 150
 PLANTED_SEEDS_MAX = 120
+RARE_SEEDS_MAX = 1000
+"""For bugs that need two features and have no scene. The rarest show in less than one of a hundred seeds."""
 
 # Collect garbage rarely, and never look at what has been imported.
 gc.freeze()
@@ -88,6 +101,7 @@ def show(verdict: Verdict, seconds: float) -> None:
     """Print the result of a seed in one line, and its violations if there are any."""
     word = "ok    " if verdict.passed else "FAILED"
     figures = f"{verdict.virtual_s:5.1f} virtual s in {seconds:4.1f} s, {verdict.requests:5d} requests"
+    figures += f", digest {verdict.digest:016x}"
     print(f"seed {verdict.scenario.seed:<7d} {word} {figures}  {verdict.scenario.title()}", flush=True)
     for violation in verdict.violations:
         print("   ", violation[-VIOLATION_CHARACTERS_MAX:].replace("\n", "\n    "), flush=True)
@@ -145,6 +159,18 @@ def run_one(options: argparse.Namespace) -> int:
     return int(not verdict.passed)
 
 
+def run_coverage(options: argparse.Namespace) -> int:
+    """Print what each search has missed. The exit code is 1 if anything never happened, or a seed failed."""
+    failed = 0
+    with ProcessPoolExecutor(options.processes) as pool:
+        names = {pool.submit(search): name for name, search in SEARCHES.items()}
+        for searched in as_completed(names):
+            problems = searched.result()
+            failed += bool(problems)
+            print(f"{'FAILED' if problems else 'ok    '} {names[searched]}", *problems, sep="\n    ", flush=True)
+    return int(failed > 0)
+
+
 def run_planted(options: argparse.Namespace) -> int:
     """Print which seed or scene finds each planted bug, and after how much processor time.
 
@@ -173,7 +199,8 @@ def hunt(name: str) -> tuple[str, float, str]:
     started = time.process_time()
     if name in SCENES:
         SCENES[name]()  # It has to pass without the bug.
-        return "its scene" * fails_its_scene(name), time.process_time() - started, ""
+        is_found = fails_its_scene(name) and (name not in STOCK_BUGS or is_found_by_the_stock(name))
+        return "its scene" * is_found, time.process_time() - started, ""
     return hunt_with_seeds(name, mixed_seeds_for(name) if name in MIXED_BUGS else map(draw, itertools.count(1)))
 
 
@@ -191,7 +218,8 @@ def hunt_in_mixed(name: str) -> tuple[str, float, str]:
 
 def hunt_with_seeds(name: str, scenarios: Iterable[Scenario]) -> tuple[str, float, str]:
     started = time.process_time()
-    for scenario in itertools.islice(scenarios, PLANTED_SEEDS_MAX):
+    is_rare = name in MIXED_BUGS and name not in SCENES
+    for scenario in itertools.islice(scenarios, RARE_SEEDS_MAX if is_rare else PLANTED_SEEDS_MAX):
         if verdict := expose(scenario, name):
             violation = verdict.violations[0].strip().splitlines()[-1]
             return f"seed {scenario.seed}", time.process_time() - started, violation
@@ -229,6 +257,9 @@ def main(arguments: list[str]) -> int:
     )
     parser.add_argument("--no-backups", action="store_true", help="take no backups, whatever the seed says")
     parser.add_argument("--no-machines", action="store_true", help="name no machines, whatever the seed says")
+    parser.add_argument(
+        "--coverage", action="store_true", help="search for seeds in which each fault and each pair of features happens"
+    )
     parser.add_argument("--planted", nargs="*", metavar="BUG", help="check that planted bugs are found: these, or all")
     parser.add_argument(
         "-v", "--verbose", action="store_true", help="print every seed, and with --seed its last events"
@@ -247,6 +278,8 @@ def main(arguments: list[str]) -> int:
         if unknown := [name for name in options.planted if name not in BUGS]:
             parser.error(f"there is no planted bug {unknown[0]!r}")
         return run_planted(options)
+    if options.coverage:
+        return run_coverage(options)
     return run_seeds(options) if options.seed is None else run_one(options)
 
 

@@ -398,6 +398,32 @@ SCENES: dict[str, Callable[[], None]] = {
 """Bugs that need a rare order of events, each with a test that plays this order step by step. Random seeds find the
 others."""
 
+MIXED_SHOWN_BY = {
+    "altered index is not built": (16, 46, 101),
+    "blank is not masked": (60, 21),
+    "change of kind waits for no write": (58, 28, 148, 347),
+    "copy passes for the original": (2, 28, 65),
+    "cursor repeats a page": (14, 54, 84),
+    "filter has the layers of one side": (113, 64, 85),
+    "freeze leaves no entry": (27, 1),
+    "last section stays in the tables": (62, 20),
+    "later piece of a filter wins": (113, 156),
+    "later score beats a better one": (13, 107, 147),
+    "losing value of a document collected": (47, 16),
+    "partition is counted twice": (50, 6, 17),
+    "partition is not counted": (225, 162, 15),
+    "partitions of a shard have own queues": (8,),
+    "rows deleted under a reader": (38, 81),
+    "script refused midway": (103, 26, 81),
+    "spilled removals are not told": (40,),
+    "transaction refused midway": (26, 105, 113),
+    "trim writes the link": (47, 14),
+}
+"""For the bugs that need two features and have no scene: the mixed seeds that are tried first, because a search can
+take minutes. `tools/simulate.py --planted` prints the seed to put here."""
+STOCK_BUGS = ("unread partition counted as empty", "unloaded key counted twice")
+"""These have scenes, but the checks of the stock in mixed seeds must find them too."""
+
 
 def adapt(scenario: Scenario, bug: Bug) -> Scenario:
     """Return a scenario in which a bug can show."""
@@ -431,6 +457,7 @@ def adapt(scenario: Scenario, bug: Bug) -> Scenario:
 def mixed_seeds_for(name: str, *, first: int = 1) -> Iterator[Scenario]:
     """Yield the mixed seeds that have drawn what a bug needs. They are not adapted to it."""
     bug = BUGS[name]
+    yield from map(draw_mixed, MIXED_SHOWN_BY.get(name, ()))
     for scenario in map(draw_mixed, itertools.count(first)):
         if bug.features <= scenario.features and bug.kind in {"", *scenario.kinds}:
             yield scenario
@@ -463,6 +490,13 @@ def fails_its_scene(name: str) -> bool:
     except AssertionError:
         return True
     return False
+
+
+def is_found_by_the_stock(name: str) -> bool:
+    """Search through small seeds with slow surveys and crashes for one that fails only with the bug."""
+    crashing = (scenario for scenario in map(draw_mixed, range(1000)) if scenario.aims_crashes and scenario.survey_rows)
+    small = (each.without_backups() for each in crashing if each.nodes == 1 and each.survey_read_s > 0.01)
+    return any(not play_planted(scenario, BUGS[name]).passed and play(scenario).passed for scenario in small)
 
 
 def play_planted(scenario: Scenario, bug: Bug) -> Verdict:

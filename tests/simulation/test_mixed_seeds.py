@@ -5,27 +5,11 @@ from dataclasses import replace
 import pytest
 
 from respkv import formats
-from respkv.simulation.features import PAIRS, Effects, Encounter, Feature
+from respkv.simulation.features import PAIRS, Effects, Feature
 from respkv.simulation.mixed_scenario import RING_CHANGES, draw_features, draw_mixed
 from respkv.simulation.paging_scenario import mostly_collections
-from respkv.simulation.region_scenario import draw_regions
 from respkv.simulation.verdict import play
-
-OF_SECTIONS = {
-    *(Encounter.SECTION_READ, Encounter.FAILED_READ, Encounter.SECTIONS_CRASH, Encounter.COLD_ROOT),
-    *(Encounter.PINNED_ROWS, Encounter.SPILL, Encounter.LAGGING),
-}
-
-
-WITH_SHARDS = [
-    {Feature.MAXMEMORY, Feature.LARGE_COLLECTIONS, Feature.FIELD_EXPIRY, Feature.LONG_SCRIPTS, Feature.NOTIFICATIONS},
-    {Feature.INDEXES, Feature.DOCUMENTS, Feature.FILTERS, Feature.BACKUPS},
-    {Feature.REGIONS, Feature.TOGETHER, Feature.LINEARIZABLE, Feature.EVICTION},
-    {Feature.KIND_CHANGE, Feature.SPREAD},
-    {Feature.MEMBERS, Feature.FACTOR},
-    {Feature.ABSENCE, Feature.COPIES, Feature.EDITS},
-]
-"""All other features, in sets that a few seeds can play."""
+from tools.seed_coverage import WITH_SHARDS
 
 
 def played(seed, *, forced=(), without=(Feature.SHARDS,)):
@@ -65,54 +49,8 @@ def test_each_seed_has_more_data_than_memory():
     assert all(scenario.stocked and scenario.settings().maxmemory for scenario in map(draw_mixed, range(200)))
 
 
-@pytest.mark.slow
-def test_surveys_meet_everything_and_nodes_crash_in_each_kind_of_work():
-    """Only the seeds are played that can show something which is still missing."""
-    missing = set(Encounter) - OF_SECTIONS
-    crashes = {Encounter.SOURCE_CRASH, Encounter.RECEIVER_CRASH, Encounter.CLEANUP_CRASH}
-    for scenario in map(draw_mixed, range(1, 1000)):
-        if missing and scenario.aims_crashes and (scenario.moves or not missing <= crashes):
-            missing -= played(scenario.seed).encounters
-    assert missing == set()
-
-
-@pytest.mark.slow
-def test_sections_meet_each_of_their_faults():
-    missing = set(OF_SECTIONS)
-    for scenario in (mostly_collections(draw_regions(seed)).without_backups() for seed in range(1, 1000)):
-        paging = scenario.paging
-        may_lag = paging.removals == 1 and not paging.held_bytes
-        if missing and scenario.nodes <= 3 and may_lag and paging.failure_ratio and paging.crash_ratio:
-            verdict = play(scenario)
-            assert verdict.violations == [], f"seed {scenario.seed} with --regions --paged --no-backups"
-            missing -= verdict.encounters
-    assert missing == set()
-
-
-@pytest.mark.slow
-def test_every_pair_of_features_meets():
-    """Each seed gets the features of some pairs that have not met yet."""
-    missing = {pair for pair in PAIRS if Feature.SHARDS not in pair}
-    for seed in range(1, 60):
-        if missing:
-            missing -= played(seed, forced={feature for pair in sorted(missing)[:6] for feature in pair}).pairs
-    assert missing == set()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("features", WITH_SHARDS, ids=min)
-def test_shards_meet_every_other_feature(features):
+def test_the_search_for_what_meets_shards_has_all_features():
     assert set().union(*WITH_SHARDS) == set(Feature) - {Feature.SHARDS}
-    missing = set(features)
-    switches = Feature.KIND_CHANGE in features
-    for seed in range(1, 300):
-        forced = {Feature.SHARDS, *(features if switches else missing)}
-        scenario = draw_mixed(seed, forced=forced, without=set(Feature) - forced)
-        # Small clusters are cheaper. Database 0 is only available next to its shards if switches of it succeed.
-        if missing and scenario.nodes <= 4 and (not switches or (scenario.emptied == 0 and not scenario.faults)):
-            pairs = played(seed, forced=forced, without=set(Feature) - forced).pairs
-            missing -= {one for one, other in pairs if other is Feature.SHARDS}
-    assert missing == set()
 
 
 @pytest.mark.slow

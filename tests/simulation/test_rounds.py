@@ -1,0 +1,34 @@
+"""A fixed round of seeds of each kind. They run in `tools/simulate.py`, so that CI plays them with compiled code."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+from tools.cluster.harness import ROOT
+
+ROUNDS = {"": 40, "--mixed": 50, "--mixed --paged": 10, "--regions": 30}
+"""The options of each kind, and how many of its seeds are played. `test_linearizable_seeds.py` has those seeds."""
+SEEDS_IN_A_TEST = 5
+FIRST_SEED = 201
+"""Other tests play the lower ones."""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "options",
+    [
+        f"--seeds {first}:{first + SEEDS_IN_A_TEST} {kind}".strip()
+        for kind, count in ROUNDS.items()
+        for first in range(FIRST_SEED, FIRST_SEED + count, SEEDS_IN_A_TEST)
+    ],
+)
+def test_seeds(options):
+    command = [sys.executable, "tools/simulate.py", "--processes", "1", "--verbose", *options.split()]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    lines = [line for line in done.stdout.splitlines() if line.startswith("seed ")]
+    assert len(lines) == SEEDS_IN_A_TEST
+    print(*lines, sep="\n")  # noqa: T201 - `-rP` shows the digests
