@@ -1,4 +1,4 @@
-"""Bring a large or long collection to the same state on two replicas, by sending only what they lack of each other.
+"""Synchronize a large collection between two replicas, by sending only the elements that each one lacks.
 
 Pure. Replica A has found that its copy is not the same as that of replica B:
 
@@ -7,31 +7,35 @@ Pure. Replica A has found that its copy is not the same as that of replica B:
     keep           the deltas that B lacks
     large-equal    what A has seen                             B raises its floor, now that it has everything below
 
-`datatypes.comparison` finds the differences. B keeps its copy as it was at the first RPC until nobody has asked for a
-while. Differences that do not fit into memory wait in the tables (`spilled_runs`), so a key of any size can be synced.
+`datatypes.comparison` finds the differences. B keeps its copy as it was at the first RPC until no request has come for
+`KEPT_S`. Differences that do not fit into memory are spilled to disk (`spilled_runs`), so a key of any size can be
+synced.
 
-Usually the node that has more gives it to the other one. In some cases it lets the other one take instead:
+To *give* is to push deltas to the peer, and to *take* is to pull them. Usually the node that has more gives. In some
+cases it asks the peer to take instead:
 
     large-take   a key   ->  +OK, once the other node has taken and logged all that it lacked
 
-A fallback would have to read the owner's whole collection only to compare it with its fragment. And what one command
-has written is one delta, which may be too long for a frame, while a node that takes reads it range by range.
-And only a node that takes can follow rules 1, 3 and 4.
+There are three reasons for this. To give, a fallback would have to read the owner's whole collection only to compare it
+with its own fragment. The changes of one command form one delta, which may be too long for a frame, whereas a node that
+takes reads them range by range. And only a node that takes can follow rules 1, 3 and 4.
 
 A leader in another region always takes, because it has to pass the collection on to the replicas there.
 
-Rule 1: The deltas leave out what their reader has seen, so they are wrong for one that has forgotten it. An expired
-copy forgets when it gives way to later writes. So its node takes the other copy as a whole, and deletes its own first.
-A copy that gives way during a sync takes no further delta and no floor, and is compared again.
+Rule 1: Deltas leave out what the receiver has seen, so they are wrong if the receiver has discarded that since. This
+happens when an expired copy *gives way*: it is replaced by later writes. So the node with the expired copy deletes it,
+and then takes the other copy as a whole. A copy that gives way during a sync accepts no further delta and no floor, and
+is compared again.
 Rule 2: A node runs one sync of a key with a peer at a time. B keeps one copy for each node and key, so a second sync
-would replace it. The first one would then take newer elements for old ones, and its deltas would remove them.
-Rule 3: A delta leaves out what later ones have removed, and a merge ignores it if its writes have come another way
-meanwhile. So no delta may be merged after an ignored one: the copies are compared again.
+would replace it. The first sync would then mistake newer elements for old ones, and its deltas would remove them.
+Rule 3: A delta leaves out elements that later deltas have removed, and a merge ignores a delta whose writes have
+arrived by another route meanwhile. So no delta may be merged after an ignored one: the copies are compared again.
 Rule 4: Adopting a floor removes nothing. So it must not cover a write that has arrived since the comparison, unless the
 deltas cover it, too.
-Rule 5: Whoever reads a `Snapshot` pins its key. Otherwise a freeze would delete sections that have changed since.
-Rule 6: Only one sync at a time takes much of a key. Others wait for it, and then compare again. Otherwise a new replica
-would fetch and sort the whole collection from each of its sources.
+Rule 5: A key is pinned while a `Snapshot` of it is read. Otherwise a freeze would delete sections that have changed
+since.
+Rule 6: Only one sync at a time pulls a large part of a key. Others wait for it, and then compare again. Otherwise a new
+replica would fetch and sort the whole collection from each of its sources.
 """
 
 from __future__ import annotations
@@ -67,26 +71,27 @@ from respkv.versions.records import ABSENT, VERSION_BYTES, is_identity
 
 ANSWER_S: Final = 5.0
 KEPT_S: Final = 30.0
-"""How long B keeps a copy that nobody asks for."""
+"""How long B keeps its snapshot of a collection after the last request for it."""
 RANGES_PER_RPC: Final = 64
 ANSWER_BYTES: Final = 128 << 10
 CELLS_LISTED: Final = 16
-"""Ranges with so few cells are sent as they are ..."""
+"""A range with at most this many cells is sent in full, instead of being divided further."""
 CELLS_LISTED_TO_EMPTY: Final = 256
-"""... or with this many, if A has none."""
+"""Replaces `CELLS_LISTED` for a range in which A has no cells."""
 UNKNOWN_RPC: Final = b"-ERR unknown call\r\n"
-"""What nodes of an earlier release answer."""
+"""The answer of an earlier release that lacks the RPC."""
 TAKE_S: Final = 600.0
-"""How long a node may take for one collection. If it dies, the broken link ends the RPC earlier."""
+"""The time limit for a peer to pull one collection. If the peer dies, the broken link ends the RPC earlier."""
 TAKING: Final = b"-BUSY this node takes this collection from another one\r\n"
 FORGOTTEN: Final = b"-ERR it has forgotten what was compared\r\n"
 TAKING_PAUSE_S: Final = 0.5
 ATTEMPTS: Final = 3
 CELLS_COMPARED_PER_STEP: Final = 500
 HELD_BYTES_MAX = 4 << 20
-"""Differences go to the tables once they take this much memory."""
+"""Differences are spilled to disk once they take this much memory."""
 SCATTERED_ENTRIES_PER_DELTA: Final = 100
-"""In a sync that large, each field or member is in another section, which may have to be read."""
+"""The size of deltas in a sync that has spilled to disk. Each field or member is then in a different section, which may
+have to be read."""
 TOO_LONG: Final = "it takes too long"
 REPLACED: Final = "the copy was replaced while it was compared"
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -100,14 +105,14 @@ class SeenVersions(msgspec.Struct, array_like=True):
     gone: list[
         tuple[Annotated[int, msgspec.Meta(gt=0)], bytes, Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]]
     ]
-    """(type, name, version) of what was removed early."""
+    """(type, name, version) of each element that was removed early."""
     kinds: list[int]
 
 
 class Range(msgspec.Struct, array_like=True):
-    """The cells of one type from one place up to another, which is not included.
+    """The cells of one type from `start` up to `end`, which is excluded.
 
-    An empty end stands for the last one.
+    An empty `end` means that there is no upper bound.
     """
 
     kind: int
@@ -117,7 +122,7 @@ class Range(msgspec.Struct, array_like=True):
 
 
 class Division(msgspec.Struct, array_like=True):
-    """A range that was divided, or its cells."""
+    """B's answer for one range: the starts and digests of its parts, or its cells if they are few."""
 
     starts: list[bytes]
     digests: list[int]
@@ -131,7 +136,7 @@ TAKE: Final = RpcMethod("large-take", argument=RAW, answer=RAW)
 
 
 class _TakenElsewhereError(Exception):
-    """Another sync takes much of the same key (rule 6)."""
+    """Another sync is already pulling a large part of the same key, so this one has to wait (rule 6)."""
 
 
 def sync_collection(
@@ -143,22 +148,22 @@ def sync_collection(
     may_lack_data: bool = False,
     until: float = math.inf,
 ) -> Generator[Any, Any, bool]:
-    """Take over what a peer has of a large collection, and give it what it lacks.
+    """Pull what this node lacks of a large collection from a peer, and push what the peer lacks.
 
-    Returns whether both have the same now. Without `gives`, this node only takes. A peer that is being rebuilt refuses,
-    unless it `may_lack_data`. Raises RpcFailedError if this node could not even take everything by the time
-    `until`. It takes nothing before it has compared all.
+    Returns whether both copies are equal now. Without `gives`, this node only pulls. A peer that is being rebuilt
+    refuses, unless `may_lack_data` is set. Raises RpcFailedError if the pull is not complete by the time `until`.
+    Nothing is merged before the whole collection has been compared.
     """
     source = _Peer(local, peer, until)
     alone = partial(_sync_alone, source, key, gives=gives, may_lack_data=may_lack_data)
     is_equal = yield from alone(lets_take=True)
     if is_equal is not None:
         return is_equal
-    # The sync has ended by now. Otherwise two nodes that let each other take would wait for each other.
+    # This node's own sync has ended by now. Otherwise two nodes that ask each other to pull would deadlock.
     answer = (yield TAKE.to([peer], key, timeout_s=min(TAKE_S, until - local.turn.now)))[peer]
     if answer in {OK, TAKING, None}:
         return bool(answer == OK)
-    # It takes nothing from a node that lacks data or is no member.
+    # The peer does not pull from a node that lacks data or is not a member, so push instead.
     return bool((yield from alone(lets_take=False)))
 
 
@@ -181,7 +186,7 @@ def _sync_alone(source: _Peer, key: bytes, **options: bool) -> Generator[Any, An
 def _sync(
     source: _Peer, key: bytes, *, gives: bool, may_lack_data: bool, lets_take: bool
 ) -> Generator[Any, Any, bool | None]:
-    """Return whether both have the same. With `lets_take`, None means that the peer is to take what it lacks."""
+    """Return whether both copies are equal. With `lets_take`, None means that the peer should pull what it lacks."""
     assert (source.node, key) in source.local.syncing  # Rule 2.
     local = source.local
     for _ in range(ATTEMPTS):
@@ -227,8 +232,8 @@ def _give(source: _Peer, key: bytes, deltas: Iterator[bytes], *, identity: bytes
     try:
         for delta in deltas:
             yield from source.ask(KEEP_RECORDS, [key, delta])
-        # The peer may drop some deltas of a node that does not count (`coordinator.old_copies`). Then it must not adopt
-        # this floor.
+        # While this node is being rebuilt, the peer may drop some of its deltas (`coordinator.old_copies`). The peer
+        # must then not adopt this node's floor.
         if not source.local.replica.rebuilding:
             yield from source.ask(END, (key, identity))
     except RpcFailedError:
@@ -237,10 +242,10 @@ def _give(source: _Peer, key: bytes, deltas: Iterator[bytes], *, identity: bytes
 
 
 class _Pending:
-    """What one of the two copies lacks, in memory and in the tables."""
+    """The changes that one of the two copies lacks, in memory or spilled to disk."""
 
     def __init__(self, local: LocalNode, lack: Lack, stack: ExitStack, *, keeps_all: bool) -> None:
-        """Without `keeps_all`, what does not fit into memory is forgotten. `stack` releases the rows."""
+        """Without `keeps_all`, changes that do not fit into memory are discarded. `stack` releases spilled rows."""
         self._local = local
         self._lack = lack
         self._keeps_all = keeps_all
@@ -250,7 +255,7 @@ class _Pending:
         self.is_incomplete = False
 
     def note_compared(self, share: float) -> None:
-        """Note which share of the collection was compared."""
+        """Record which fraction of the collection has been compared."""
 
     def _is_full(self) -> bool:
         return self._lack.writes_bytes + self._lack.removals_bytes > HELD_BYTES_MAX
@@ -287,7 +292,11 @@ class _Pending:
 
 
 class _Incoming(_Pending):
-    """What this node lacks. If that is much, it keeps rule 6, and notes its progress: half of that is comparing."""
+    """The changes that this node lacks.
+
+    If they outgrow memory, the key is entered in `long_takes`, which makes other large syncs of it wait (rule 6). The
+    entry also holds the progress, of which the comparison is the first half.
+    """
 
     def __init__(self, local: LocalNode, key: bytes, lack: Lack, stack: ExitStack) -> None:
         super().__init__(local, lack, stack, keeps_all=True)
@@ -323,14 +332,15 @@ class _Incoming(_Pending):
 def _compare(
     source: _Peer, key: bytes, comparison: Comparison, pending: list[_Pending], *, kinds: list[int], has_all: bool
 ) -> Generator[Any, Any, bool]:
-    """Find what the copies lack of each other in these types.
+    """Find what each copy lacks of the other, for the types in `kinds`.
 
-    If this node `has_all` that the peer has, it returns False as soon as the peer is known to lack much.
+    `has_all` means that this node has everything that the peer has. In that case, return False as soon as the peer is
+    known to lack more than fits into memory.
     """
     local, mine, cache = source.local, comparison.mine, source.local.store.elements.cache
     for _ in mine.prepare():
         yield Rest(local.turn.now)
-    # Each range has its share of the work.
+    # Each range is paired with its fraction of the whole work, for reporting progress.
     ranges = [(_range(mine, kind, b"", b""), 1 / len(kinds)) for kind in kinds]
     work, done = 0, 0.0
     while ranges:
@@ -349,7 +359,8 @@ def _compare(
                 raise PeerProtocolError("a malformed cell")
             done += share
             for count in comparison.add(each.kind, each.start, each.end, division.cells):
-                # A range that is empty at the peer may have millions of cells here. The peer has to keep its copy.
+                # A range that is empty at the peer may have millions of cells here. Send a keep-alive, so that the peer
+                # keeps its snapshot.
                 if local.turn.now > asked_at + KEPT_S / 3:
                     asked_at = local.turn.now
                     yield from source.ask(DIVIDE, (key, []))
@@ -362,13 +373,13 @@ def _compare(
                 if work >= CELLS_COMPARED_PER_STEP or cache.is_spent:
                     work = 0
                     yield Rest(local.turn.now)
-        # Going deep first keeps this list short.
+        # Depth-first order keeps this list short.
         ranges = parts + ranges[len(divisions) :]
     return True
 
 
 def _give_way(local: LocalNode, key: bytes, other: Collection) -> None:
-    """Delete this node's copy, unless it has changed so that it is to be merged with the other one."""
+    """Delete this node's expired copy, unless it has changed meanwhile and must now be merged with `other`."""
     partition = local.store.partition(key)
     if local.replica.holds[partition] and local.store.open(partition, key).had_expired_before(other):
         local.replica.gave_way_count += 1
@@ -429,7 +440,7 @@ def let_take(local: LocalNode, peer: NodeId, key: bytes) -> Steps:
 
 @dataclass(frozen=True, slots=True)
 class _Peer:
-    """The other node of a sync that has to end by some time."""
+    """The other node of a sync, and the deadline of that sync."""
 
     local: LocalNode
     node: NodeId
@@ -456,7 +467,7 @@ def _range(mine: Snapshot, kind: int, start: bytes, end: bytes) -> Range:
 
 
 def _unequal_parts(mine: Snapshot, asked: Range, division: Division) -> list[Range]:
-    """Return the parts of a range in which the other node has something else."""
+    """Return the parts of a range whose digests differ between the two nodes."""
     starts = division.starts
     is_inside = starts[0] == asked.start and (not asked.end or starts[-1] < asked.end)
     if len(starts) < 2 or len(starts) != len(division.digests) or not is_inside or sorted(set(starts)) != starts:
@@ -471,7 +482,7 @@ def _unequal_parts(mine: Snapshot, asked: Range, division: Division) -> list[Ran
 
 
 def _snapshot(local: LocalNode, key: bytes) -> tuple[Snapshot, int]:
-    """Return the present copy of a key, and the pin that the caller has to release (rule 5)."""
+    """Return a snapshot of a key, and a pin that keeps its sections on disk until the caller releases it."""
     store = local.store
     return Snapshot(store.open(store.partition(key), key)), store.elements.dropped_rows.pin(key)
 
@@ -479,9 +490,9 @@ def _snapshot(local: LocalNode, key: bytes) -> tuple[Snapshot, int]:
 def _raise_floor(
     local: LocalNode, key: bytes, other: Collection, *, compared: CausalContext, told: Container[bytes] = ()
 ) -> bool:
-    """Adopt the floor of a copy whose elements this node has. Returns False if it has to be compared again.
+    """Adopt the floor of a copy whose elements this node has. Returns False if the copies must be compared again.
 
-    `told` are the actors that the deltas have covered. It need not be logged: without it, the copies are
+    `told` are the actors that the deltas have covered. The new floor need not be logged: if it is lost, the copies are
     compared again.
     """
     store, partition = local.store, local.store.partition(key)
@@ -492,7 +503,7 @@ def _raise_floor(
         local.replica.gave_way_count += 1
         return False
     if other.had_expired_before(collection):
-        # Its deltas were ignored.
+        # The other copy had expired, so its deltas were ignored.
         return True
     floor, context = other.context.floor, collection.context
     new = context.intervals.keys() - compared.intervals.keys() - other.context.intervals.keys()
@@ -501,7 +512,7 @@ def _raise_floor(
     )
     if context.floor < floor and (is_late or context.floor > compared.floor):
         return False
-    # Settling gives the expiry the version of the floor. No delta can tell that version, and a lower one would be
+    # Settling gives the expiry the version of the floor. No delta can carry that version, and a lower one would be
     # dropped.
     lacks_expiry = other.expiry[:VERSION_BYTES] == floor and other.expiry > collection.expiry
     if lacks_expiry or context.floor < floor:
@@ -513,10 +524,13 @@ def _raise_floor(
 
 
 class CollectionSyncs:
-    """The syncs that hints and leaders ask for. Only one repair of a key runs with each peer."""
+    """Runs the syncs that hinted handoff and leaders request. Only one repair of a key runs with each peer."""
 
     def __init__(self, local: LocalNode, *, isolated: Container[bytes]) -> None:
-        """No key is taken from another region while it is `isolated` for a long script (see `regions.entrance`)."""
+        """`isolated` are the keys that long scripts use. They are not pulled from other regions meanwhile.
+
+        See `regions.entrance`.
+        """
         self._isolated = isolated
         self._local = local
         self._repairing: set[tuple[NodeId, bytes]] = set()
@@ -527,9 +541,9 @@ class CollectionSyncs:
     def sync_collection(
         self, peer: NodeId, key: bytes, *, gives: bool, until: float = math.inf
     ) -> Generator[Any, Any, bool]:
-        """Take what a peer has, and perhaps give it what it lacks.
+        """Pull what this node lacks from a peer. With `gives`, also push what the peer lacks.
 
-        Returns whether all that was done by the time `until`.
+        Returns whether that was complete by the time `until`.
         """
         try:
             return (yield from sync_collection(self._local, peer, key, gives=gives, until=until)) or not gives
@@ -537,7 +551,7 @@ class CollectionSyncs:
             return False
 
     def take(self, peer: NodeId, key: bytes, *, until: float) -> Generator[Any, Any, bool]:
-        """Take what a peer has, and return whether that was done by the time `until`. If not, the sync goes on."""
+        """Pull from a peer, and return whether that was complete by the time `until`. If not, the sync continues."""
         place, turn = (peer, key), self._local.turn
         # A sync that has begun earlier may not get all that the peer has now.
         while place in self._awaited:
@@ -556,7 +570,7 @@ class CollectionSyncs:
         return bool((yield result)) and result.value == OK
 
     def stop_waiting(self, peer: NodeId, key: bytes) -> None:
-        """Note that commands need not wait for the sync that `take` has started. The note ends with that sync."""
+        """Let commands run without waiting for the sync that `take` has started. This lasts until that sync ends."""
         if (peer, key) in self._awaited:
             self._awaited[peer, key] = False
 
@@ -581,7 +595,7 @@ class CollectionSyncs:
         if self._crosses_regions(peer, key):
             return (yield from let_take(local, peer, key))
         if peer not in local.table.stored(partition):
-            # Fallbacks keep only what they were sent for others.
+            # The peer is a fallback, which stores only hinted writes. So push nothing to it.
             yield from self.sync_collection(peer, key, gives=False)
             return b""
         is_replica = local.replica.holds[partition]
@@ -618,9 +632,9 @@ class CollectionSyncs:
         return OK if is_taken and self._may_take(source, key) else b"-ERR this node could not take everything\r\n"
 
     def _spread(self, key: bytes) -> Generator[Any, Any, bool]:
-        """Give a collection to the other replicas of this region, or keep hints.
+        """Push a collection to the other replicas of this region, and store hints for the replicas that miss it.
 
-        Returns whether W of them have it, or all that can be reached.
+        Returns whether W replicas have it, or all that can be reached.
         """
         local = self._local
         partition = local.store.partition(key)
@@ -649,7 +663,7 @@ class CollectionSyncs:
 
 @dataclass(slots=True)
 class _Kept:
-    """A copy as another node has found it."""
+    """The snapshot of a collection that a peer is comparing with its own copy."""
 
     snapshot: Snapshot
     pin: int
@@ -661,11 +675,11 @@ class CollectionSyncServer:
     """Answers other nodes that compare large collections with this one's."""
 
     def __init__(self, local: LocalNode, *, may_set_aside: Callable[[], bool]) -> None:
-        """`may_set_aside` tells whether this node may have to set aside its own data."""
+        """`may_set_aside` returns whether this node's data may be discarded for a rebuild. It then refuses syncs."""
         self._local = local
         self._may_set_aside = may_set_aside
         self._snapshots: dict[tuple[NodeId, bytes], _Kept] = {}
-        """By the node that asks, and the key."""
+        """The snapshots, by requesting node and key."""
         self._shared: set[tuple[NodeId, bytes]] = set()
         """The copies that a node of an earlier release may use for several comparisons at once. The first one that
         ends must not release them."""
@@ -678,7 +692,7 @@ class CollectionSyncServer:
         return self._look_at if self._snapshots else math.inf
 
     def tick(self) -> None:
-        """Release copies for which nobody asks any more. They take up memory once the collection has changed."""
+        """Release the snapshots that are no longer requested. They take up memory once the collection has changed."""
         now = self._local.turn.now
         self._look_at = now + KEPT_S
         for place in [place for place, kept in self._snapshots.items() if kept.asked_at + KEPT_S <= now]:

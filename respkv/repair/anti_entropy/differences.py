@@ -9,10 +9,10 @@ Replica A starts an exchange, and replica B answers its RPCs:
                                              ->  the records that A lacks
     tree-done     whether A has compared everything, and given B what it lacked
 
-Rule 1: a write that is still on its way is no difference. A version younger than a second is compared again later, and
-a key that has a new plain record by then is left alone. Otherwise a busy cluster would send its hot keys back and
-forth. Collections and siblings are sent all the same: their writes do not carry what was written before.
-Rule 2: a replica merges what it receives. So any message may be lost, repeated or overtaken.
+Rule 1: a write that is still in flight does not count as a difference. A version younger than a second is compared
+again later, and a key that has a new plain record by then is left alone. Otherwise a busy cluster would send its hot
+keys back and forth. Collections and siblings are sent all the same: their writes do not carry what was written before.
+Rule 2: a replica merges what it receives. So any message may be lost, duplicated or reordered.
 Rule 3: every answer has a size limit. A asks again for what did not fit.
 """
 
@@ -94,7 +94,7 @@ class Difference:
     newest_stamp: int
 
     def is_young(self, clock: int) -> bool:
-        """Return whether the newer version may still be on its way to the other replica."""
+        """Return whether the newer version may still be in flight to the other replica."""
         return milliseconds(clock) - milliseconds(self.newest_stamp) < YOUNG_MS
 
 
@@ -135,7 +135,7 @@ def check_listing(listing: Listing) -> None:
 
 
 def unequal_part(listing: Listing, records: Sequence[bytes]) -> Listing:
-    """Return the part of a listing whose versions are not those of `records`, which has one for each key."""
+    """Return the entries of a listing whose versions differ from `records`, which has one record for each key."""
     listed = zip(listing.keys, records, _VERSION.iter_unpack(listing.versions), strict=True)
     unequal = [(key, version) for key, record, version in listed if record_hash(key, record) != version[1]]
     return Listing([key for key, _ in unequal], b"".join([_VERSION.pack(*version) for _, version in unequal]))
@@ -158,9 +158,9 @@ def differences(rows: Iterable[tuple[bytes, bytes]], listing: Listing) -> list[D
 
 
 def offer_of(difference: Difference, record: bytes, *, gives: bool = True) -> Offer | None:
-    """Return what A sends to B for a key, or None if A has a new plain record (rule 1).
+    """Return what A sends to B for a key, or None if A's plain record was overwritten since the comparison.
 
-    Unless it `gives`, A only asks.
+    Without `gives`, the offer only asks for B's record.
     """
     if is_plain(record) and record_hash(difference.key, record) != difference.mine:
         return None

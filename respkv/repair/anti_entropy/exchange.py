@@ -1,10 +1,15 @@
 """Compare this node with another replica, and bring both to the same state. Pure. `differences` describes the RPCs.
 
-Rule 1: an RPC covers many partitions, leaves or keys, but is worked off in small steps. After each RPC the exchange
-rests as long as the pace demands. While partitions move, or one of the two nodes was away, that is the pace of moves.
-Rule 2: a node that lacks data does not take part, and neither does one with another ring. One that stores no writes,
-because its disk is nearly full, only gives.
-Rule 3: records that this side merges are in the log of the same turn. What the other side has answered is in its log.
+An *exchange* is one anti-entropy session between two replicas. It compares their hash trees from the roots down to the
+keys, and then sends the records that differ in both directions. `Exchange` is the side that starts it, and
+`ExchangeServer` the side that answers.
+
+Rule 1: an RPC covers many partitions, leaves or keys, but is processed in small steps. After each RPC the exchange
+pauses, like all background work. While partitions move, or after one of the two nodes was down, it is throttled like a
+move instead.
+Rule 2: a node that lacks data does not take part, and neither does one with another ring. A node that refuses writes
+because its disk is nearly full only sends records.
+Rule 3: records that this side merges are logged in the same turn. The other side logs records before it answers.
 """
 
 from __future__ import annotations
@@ -52,7 +57,8 @@ from respkv.versions.records import is_plain
 BUSY = b"-BUSY it compares itself with another node\r\n"
 NOT_YET = b"-NOTYET its hash trees follow what has changed\r\n"
 ROOTS_S = 60.0
-"""How long to wait for the other side's trees to take in its changes. Under load there is little time for that."""
+"""How long to wait for the other side's hash trees to catch up with its writes. Under load it has little time for
+that."""
 PARTITIONS_PER_RPC = 16
 LEAVES_PER_RPC = 256
 OFFERS_PER_RPC = 50
@@ -66,7 +72,7 @@ OFFER_COST_BYTES = 3 * ROW_COST_BYTES
 ROOM_S = 1.0
 """How long offers wait for room in memory. The other node must get its answer in time."""
 SILENCE_S = 2.0
-"""An exchange in which the other node asks nothing for so long has ended."""
+"""An exchange counts as ended if the other node sends no request for this long."""
 FOLLOW_S = 1.0
 """How long an RPC for roots waits until the trees are up to date. Then the other node has to ask again."""
 KEYS_PER_LISTING_MAX = 1000
@@ -75,7 +81,7 @@ LISTING_S = 2.0
 
 
 class ExchangeFailedError(Exception):
-    """The exchange cannot go on."""
+    """The exchange cannot continue."""
 
 
 class ExchangeStats(msgspec.Struct):
@@ -99,11 +105,12 @@ class ExchangeStats(msgspec.Struct):
 
 
 OnExchanged = Callable[[NodeId, str, ExchangeStats], None]
-"""Gets the other node, why an exchange failed or an empty string, and what it has done."""
+"""A callback that gets the peer, the reason for a failure (empty after a success), and the statistics of the
+exchange."""
 
 
 def _is_move(local: LocalNode, peer: NodeId) -> bool:
-    """Return whether a change of the ring waits for an exchange, or one of the two nodes may lack many writes."""
+    """Return whether to throttle like a move: the ring is changing, or one of the nodes may lack many writes."""
     return not local.is_far(peer) and bool(local.table.ring.stage or not local.live.are_in_step((local.me, peer)))
 
 
@@ -122,7 +129,7 @@ class Exchange:
         """How many times the usual number of leaves and keys each RPC covers."""
         self._found: list[Difference] = []
         self._young: list[Difference] = []
-        """Differences that may be writes on their way."""
+        """Differences that may only be writes in flight."""
         self._large: dict[bytes, None] = {}
         """Large collections that differ."""
         self._asked_at = 0.0
@@ -139,8 +146,8 @@ class Exchange:
         self.failure = "internal error"
         """Why the exchange ended early; empty if it is complete."""
         self.has_begun = False
-        """Whether the other node takes part. Until then this node may take part in an exchange that another node has
-        started."""
+        """Whether the other node has accepted the exchange. Until then this node may accept an exchange that another
+        node starts."""
         self.figures = ExchangeStats(exchanges=1)
 
     def run(self) -> Steps:
@@ -159,7 +166,8 @@ class Exchange:
         local = self._local
         yield from local.follow_changes()
         if local.cluster.ring.stage and not local.cluster.is_ring_saved():
-            # A comparison must not count for a stage that a loss of power could make this node forget.
+            # Save the ring first. A comparison must not count for a stage that this node could forget in a power
+            # failure.
             yield Until(local.cluster.is_ring_saved, local.turn.now + ROOTS_S)
         partitions = local.shared_with(self.peer, self.only)
         self.figures.partitions_compared = len(partitions)
@@ -184,7 +192,7 @@ class Exchange:
         self._answer_bytes = 0
 
         def decode_and_measure(body: bytes) -> tuple[Answer]:
-            # The tuple keeps hashes that begin like an error apart from errors.
+            # Wrap the answer in a tuple, so that hashes that begin like an error reply are not mistaken for one.
             self._answer_bytes = len(body)
             return (method.decode_answer(body),)
 
@@ -255,7 +263,7 @@ class Exchange:
                 )
         self.figures.keys_compared += compared
         if self._is_move:
-            # Both sides have rested after each of their steps, so only `handoff-rate-max` is left to keep to.
+            # Both sides have paused after each of their steps, so only `handoff-rate-max` remains to be enforced.
             self._asked_at = local.turn.now
         yield from self._rest(self._answer_bytes + compared * KEY_COST_BYTES, is_prompt=False)
         if len(self._found) >= self._pace * OFFERS_PER_RPC:
@@ -265,7 +273,7 @@ class Exchange:
         return leaves[len(listings) :]
 
     def _repair_young(self) -> Generator[Any, Any, None]:
-        """Wait until no write of these keys can be on its way any more, and repair those that still differ."""
+        """Wait until the writes in flight have arrived, and then repair the recently written keys that still differ."""
         if self._young:
             yield Rest(self._local.turn.now + YOUNG_MS / 1000)
             self._found, self._young = self._young, []
@@ -317,7 +325,7 @@ class Exchange:
         self._large |= dict.fromkeys(reply.large)
         if pairs := self._local.take_new(self._local.replica.held_among(reply.pairs)):
             left = yield from self._local.when_loaded(pairs[::2], partial(self._take, pairs))
-            # A record is given once. A busy key would always differ again.
+            # Send each record only once. A hot key would differ again every time.
             given = {offer.key for offer in offers if offer.record}
             self._found += [each for each in left if each.key not in given]
         size = self._answer_bytes + sum(len(offer.record) for offer in offers[: reply.done])
@@ -334,7 +342,7 @@ class Exchange:
 
 
 class ExchangeServer:
-    """Answers one other node at a time."""
+    """The answering side of an exchange. It serves one peer at a time."""
 
     def __init__(
         self,
@@ -344,7 +352,7 @@ class ExchangeServer:
         on_complete: Callable[[NodeId, int], None],
         figures: ExchangeStats,
     ) -> None:
-        """`is_busy_for` tells whether this node has started an exchange that goes first.
+        """`is_busy_for` returns whether an exchange that this node has started takes priority over a peer's.
 
         `figures` counts what the RPCs repair. `on_complete` is called with the other node, and with the epoch of the
         ring when the exchange began.
@@ -358,8 +366,8 @@ class ExchangeServer:
         self._asked_at = 0.0
         self._epoch = 0
         self._look: int | None = None
-        """The trees have to take in all changes up to this look before the roots are sent. Later ones would never
-        end."""
+        """The round of `tree_changes` up to which the trees must be updated before the roots are sent. Waiting for
+        later changes too would never end."""
 
     def rpc_handlers(self) -> list[RpcHandler]:
         return [
@@ -520,7 +528,7 @@ class ExchangeServer:
         local.turn.when_logged(lambda: request.answer(answer))
 
     def _done(self, request: RpcRequest, is_whole: bool) -> None:  # noqa: FBT001
-        # If another node has begun an exchange meanwhile, `_epoch` is that of the other one.
+        # If another node has begun an exchange meanwhile, `_epoch` belongs to that exchange.
         if self._peer == request.source:
             self._peer = None
             if is_whole:

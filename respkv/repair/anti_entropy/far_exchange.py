@@ -1,14 +1,14 @@
-"""Give a leader in another region what it lacks of this node's copies. Pure.
+"""Anti-entropy between regions: send a leader in another ("far") region the records that it lacks. Pure.
 
     far-leaves   partitions with their roots  ->  the leaves of those whose roots differ
     tree-keys    as in `differences`
     far-give     records that differ          ->  how many were new, once W replicas in the leader's region have them
     large-take   as in `collection_sync`
 
-Rule 1: records go one way only, because the leader of a key is the only entrance for writes of other regions. The other
-region gives what it has in an exchange of its own.
-Rule 2: a record is given even if the other one has a later stamp. Only a merge can tell whether it is of use there.
-Rule 3: round trips are what takes time here. So an RPC covers much, and the leader keeps no state and serves several
+Rule 1: records go one way only, because the leader of a key is the only node that accepts writes from other regions.
+The other region sends its records in an exchange of its own.
+Rule 2: a record is sent even if the peer's record has a later stamp. Only a merge can tell whether the peer needs it.
+Rule 3: round trips dominate the time. So each RPC covers many keys, and the leader keeps no state and serves several
 nodes at once.
 """
 
@@ -42,11 +42,11 @@ from respkv.versions.records import is_plain
 ROOTS_PER_RPC: Final = 1024
 
 FAR_LEAVES: Final = RpcMethod("far-leaves", argument=packed(list[tuple[int, int]]), answer=packed(list[bytes | None]))
-"""The answer covers the first of the partitions. None stands for an equal root."""
+"""The answer may cover only the first few partitions. None stands for an equal root."""
 GIVE: Final = RpcMethod("far-give", argument=packed(list[bytes]), answer=packed(int))
 
 OnStored = Callable[[str], None]
-"""Gets an empty string once W replicas have some records, or else the reason why they have not."""
+"""A callback that gets an empty string once W replicas have stored the records, or else the reason for the failure."""
 
 
 class FarExchange(Exchange):
@@ -61,7 +61,7 @@ class FarExchange(Exchange):
         backoff: PeerBackoffs,
         sharers: Callable[[], int] = lambda: 1,
     ) -> None:
-        """`sharers` tells how many exchanges share the pace."""
+        """`sharers` returns how many exchanges share the rate limit."""
         super().__init__(local, peer, backoff=backoff)
         self._pace = local.pace_for(peer)
         self._sharers = sharers
@@ -87,7 +87,8 @@ class FarExchange(Exchange):
     def _compare_leaves(self, partitions: list[int]) -> Generator[Any, Any, tuple[int, list[Leaf]]]:
         """Return how many of the partitions were compared, and their leaves in which this node may have more."""
         trees = self._local.store.trees
-        # What is written while the trees catch up looks like a difference, and has to cross the wide link.
+        # Writes that arrive while the trees catch up look like differences, and have to cross the link between the
+        # regions.
         yield from self._local.follow_changes(per_step=self._pace * CHANGES_PER_STEP)
         answer = yield from self._ask(FAR_LEAVES, [(partition, trees.roots[partition]) for partition in partitions])
         if not 0 < len(answer) <= len(partitions):
@@ -121,7 +122,7 @@ class FarExchange(Exchange):
         self.figures.keys_given += len(large)
 
     def _records(self, found: list[Difference]) -> list[bytes]:
-        """Return [key, record, ...] to give, and note the large collections."""
+        """Return [key, record, ...] to send, and queue the large collections for a sync."""
         store = self._local.store
         pairs: list[bytes] = []
         for each in found:
@@ -129,7 +130,7 @@ class FarExchange(Exchange):
                 self._large[each.key] = None
                 continue
             record = store.get_whole(each.key)
-            # A new plain record replaces the one that differed, and its coordinator sends it.
+            # Skip a plain record that was overwritten since the comparison. The coordinator of that write sends it.
             if not record or (is_plain(record) and record_hash(each.key, record) != each.mine):
                 continue
             if is_sendable(self._local.turn, self.peer, each.key, record):
@@ -216,7 +217,7 @@ class FarExchangeServer:
         return OK
 
     def _merge(self, source: NodeId, pairs: list[bytes], on_end: OnStored) -> int | None:
-        """Spread the records that are new here, and return their number. None if they are refused."""
+        """Merge records, and replicate the new ones in this region. Returns their number, or None if refused."""
         local, store = self._local, self._local.store
         if not local.may_merge_from(source) or local.replica.refusal(source, pairs[::2]):
             return None

@@ -3,14 +3,14 @@
 Pure. `exchange` describes how two nodes compare their data.
 
 Rule 1: of each pair of replicas, the node with the lower id starts the exchanges. Either of them may start one if it
-noticed that the other was away, or if an operator asks for it.
+noticed that the other was down, or if an operator asks for it.
 Rule 2: a pair is compared every `anti-entropy-interval`, and when a node has returned. Hints are delivered first,
 because after a short absence they repair everything at a lower cost.
 Rule 3: a node takes part in one exchange at a time.
 Rule 4: while partitions move, each pair that shares them is compared at once, because the change waits for it. So data
 can move away from a node whose disk is nearly full.
 Rule 5: nodes of different regions are a pair only for linearizable databases. `regions.comparisons` does the rest.
-Rule 6: a node that left the ring while it was away may return with writes that only it has. It gives them only to the
+Rule 6: a node that left the ring while it was down may return with writes that only it has. It sends them only to the
 replicas that it reaches first. So all pairs are compared once it has handed over its copies.
 """
 
@@ -46,26 +46,26 @@ BACKOFF_MAX = 8
 """Limits the timeout to 40 s, because this node can start no other exchange while it waits, and the answer may be
 lost."""
 CHANGES_MAX: Final = 1 << 18
-"""With more changed keys than this, the trees take in changes even if clients are waiting. Overwriting the same keys
+"""With more changed keys than this, the hash trees are updated even if clients are waiting. Overwriting the same keys
 does not count."""
 CHANGES_PER_TURN = 200
 SPARING_CHANGES, SPARING_PAUSE_S = 50, 0.005
-"""The pace of the trees while partitions move and there are clients. An exchange takes in what is left when it
-begins."""
+"""The size of a tree update, and the pause after it, while partitions move and there are clients. An exchange applies
+the remaining changes when it begins."""
 EXCESS_SHARE = 32
-"""Each turn takes in this part of the changes above `CHANGES_MAX`, because a turn can bring more than
+"""Each turn also applies one in this many of the changes above `CHANGES_MAX`, because a turn can add more than
 `CHANGES_PER_TURN`."""
 
 
 class Progress(msgspec.Struct):
-    """How far a node is with the exchanges that an operator asked for."""
+    """The progress of the exchanges that an operator has requested."""
 
     pairs: int = 0
     pairs_done: int = 0
     partitions_compared: int = 0
     partitions_differing: int = 0
     partitions_done: int = 0
-    """How many of the differing ones are repaired."""
+    """How many of the differing partitions are repaired."""
     keys_compared: int = 0
     keys_repaired: int = 0
     bytes: int = 0
@@ -73,7 +73,7 @@ class Progress(msgspec.Struct):
 
 
 class RepairRequest(msgspec.Struct, array_like=True):
-    """What an operator wants to be compared: everything, one partition, the pairs of one node, or both."""
+    """What an operator wants compared: everything, or only one partition, only the pairs of one node, or both."""
 
     partition: int | None = None
     node: str | None = None
@@ -85,28 +85,30 @@ REPAIR_PROGRESS: Final = RpcMethod("repair-progress", argument=NOTHING, answer=p
 
 @dataclass(slots=True)
 class _Pair:
-    """This node and another replica."""
+    """The schedule of the exchanges between this node and one other replica."""
 
     due: float
     backoff: PeerBackoffs
     not_before: float = 0.0
     returns: int = -1
-    """How many times the other node had returned at the last look."""
+    """How many times the other node had come back up, as of the last check."""
     is_urgent: bool = False
-    """Whether the other node was away since the last exchange, or stored nothing then, or rule 6 applies. It may
-    not know it, if its process was stopped."""
+    """Whether this node may start an exchange whatever its id. That is so if the peer was down since the last exchange
+    (it may not know, if its process was suspended), if the peer refused writes then, or if a former member has handed
+    over its copies (rule 6)."""
     is_behind: bool = False
     """Whether the other node has missed writes without hints since the last exchange."""
     compared_returns: int = -1
     """`returns` at the end of the last exchange, whichever node started it."""
     compared_from: float = -math.inf
-    """When the last complete exchange began that this node has started, and in which both sides stored."""
+    """The start time of the last complete exchange that this node initiated, and in which both sides accepted
+    writes."""
     wanted_from: float = -math.inf
     """An exchange is due while `compared_from` is before this."""
 
 
 class AntiEntropy:
-    """The exchanges that this node starts."""
+    """Schedules and runs the exchanges that this node starts."""
 
     def __init__(
         self,
@@ -130,9 +132,10 @@ class AntiEntropy:
         self._rng = rng
         self._pairs: dict[NodeId, _Pair] = {}
         self._leaver_returns: dict[NodeId, int] = {}
-        """For each member that has left: how many times it had returned when it left, or last handed over."""
+        """For each member that has left: its count in `returns` when it left, or when it last handed over its
+        copies."""
         self._table: RouteTable | None = None
-        """The routes that the pairs follow from."""
+        """The route table from which the pairs were computed."""
         self._exchange: Exchange | None = None
         self._is_requested = False
         """Whether an operator asked for the present exchange."""
@@ -143,9 +146,8 @@ class AntiEntropy:
         self._is_sparing = True
         """Whether any node has clients."""
         self.follow_at = math.inf
-        """When the hash trees take in changes next. Unlike the rest of its work, that is not `patient`."""
-        """When the hash trees take in the next changes. While there are clients, they only do so for a change of the
-        ring."""
+        """When the hash trees are next updated. Unlike `tick`, this timer is not `patient`: it must fire on time."""
+        """While there are clients, the timer is only set during a change of the ring."""
         self.figures = figures
         self._compared: dict[NodeId, int] = {}
         """The epoch of the ring at the beginning of the last complete exchange with each node."""
@@ -154,9 +156,9 @@ class AntiEntropy:
         self._publish()
 
     def follow(self) -> None:
-        """Let the hash trees take in some changes, if it is time.
+        """Apply some pending changes to the hash trees, if that is due.
 
-        Call it in idle turns, and in every turn above `CHANGES_MAX`. Waiting saves work: a key that is written again
+        Call this in idle turns, and in every turn above `CHANGES_MAX`. Waiting saves work: a key that is written again
         costs nothing more.
         """
         store, now = self._local.store, self._local.turn.now
@@ -172,7 +174,7 @@ class AntiEntropy:
         if now < self._look_at:
             return
         if now - self._look_at > RETURN_S:
-            # This process was stopped. It gets no answers until the other nodes have reopened their links to it.
+            # This process was suspended. It gets no answers until the other nodes have reopened their links to it.
             for pair in self._pairs.values():
                 pair.not_before = now + RETURN_S
         self._look_at = now + LOOK_S
@@ -188,9 +190,9 @@ class AntiEntropy:
         return min(self.follow_at, self._look_at)
 
     def is_busy_for(self, peer: NodeId) -> bool:
-        """Return whether another node has to wait with its exchange.
+        """Return whether a peer has to wait before it starts an exchange with this node.
 
-        If two nodes want each other, the lower id goes first.
+        If two nodes start an exchange with each other at once, the lower id goes first.
         """
         exchange = self._exchange
         return exchange is not None and (exchange.has_begun or (exchange.peer == peer and self._local.me < peer))
@@ -248,7 +250,7 @@ class AntiEntropy:
         return has_handed_over
 
     def _publish(self) -> None:
-        """Tell which replicas are known to differ from this one, and which may."""
+        """Publish by gossip which replicas are known to differ from this one, and which may differ."""
         publish, usable, pairs = self._local.membership.publish, self._local.live.usable(), self._pairs.items()
         uncompared = [
             peer for peer, pair in pairs if peer not in usable or pair.compared_returns != self._returns.get(peer, 0)
@@ -261,9 +263,9 @@ class AntiEntropy:
         return _Pair(due, PeerBackoffs(self._local.turn, ANSWER_S, factor_max=BACKOFF_MAX))
 
     def _obstacle(self, peer: NodeId, *, must_store: bool = True) -> str:
-        """Return why this node cannot be compared with another one now, or an empty string.
+        """Return why this node cannot be compared with a peer now, or an empty string.
 
-        Usually both `must_store` what they lack.
+        With `must_store`, both nodes have to accept writes.
         """
         if self._local.replica.rebuilding:
             return f"{self._local.me[:8]} lacks data and is being rebuilt"
@@ -376,9 +378,9 @@ class AntiEntropy:
             pair.is_behind, pair.compared_returns = False, self._returns.get(peer, 0)
 
     def has_compared(self, nodes: Container[NodeId], *, since: float) -> bool:
-        """Return whether exchanges that began after some time are complete, with all pairs among some nodes.
+        """Return whether this node has completed an exchange that began after `since` with each peer in `nodes`.
 
-        If not, schedule them.
+        If not, schedule the missing exchanges.
         """
         left = [pair for peer, pair in self._pairs.items() if peer in nodes and pair.compared_from < since]
         for pair in left:

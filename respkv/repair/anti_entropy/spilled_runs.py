@@ -1,7 +1,7 @@
 """Sorted runs of the differences between two copies, in scratch rows of the tables. Pure.
 
-A sync finds differences in the order of their places, and has to apply them in the order of their stamps. If they do
-not fit into memory, this is an external merge sort.
+A sync finds differences in the order of their positions in the collection, and has to apply them in the order of their
+stamps. If they do not fit into memory, this is an external merge sort.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ ENTRY_FRAMING_BYTES: Final = 28
 STALL_PAUSE_S: Final = 0.02
 
 Run = list[tuple[int, int]]
-"""For each batch its number, and how many rows follow that."""
+"""For each batch of rows: its number, and how many rows it has. The rows have the numbers that follow."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(list[tuple[bytes, int, bytes, int, bytes]]).decode
 
 
 class SpilledRuns:
-    """Some runs. Call `release` at the end, whatever has happened."""
+    """Sorted runs that were spilled to disk. Always call `release` at the end, even after an error."""
 
     def __init__(self, local: LocalNode) -> None:
         self._local = local
@@ -47,7 +47,7 @@ class SpilledRuns:
         return len(self._runs)
 
     def add(self, entries: Iterable[Entry]) -> Generator[Step, Any, None]:
-        """Write entries, which are sorted, as one run. Raises RpcFailedError if the disk is full or stalled."""
+        """Write sorted entries as one run. Waits while the disk is stalled. Raises RpcFailedError if it is full."""
         run: Run = []
         self._runs.append(run)
         rows: list[bytes] = []
@@ -82,7 +82,7 @@ class SpilledRuns:
             self._release(count)
 
     def readers(self) -> list[Iterator[Entry]]:
-        """Return the entries of each run. They are read when they are needed."""
+        """Return a lazy iterator over the entries of each run."""
         self.rows_count, self.read_count = sum(count for run in self._runs for _, count in run), 0
         return [self._read(run) for run in self._runs]
 

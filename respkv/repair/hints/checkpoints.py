@@ -20,13 +20,13 @@ class Checkpoints:
 
     def __init__(self, now: float) -> None:
         self._checkpoints: deque[int] = deque()
-        """A checkpoint has the number of its turn."""
+        """Each checkpoint is identified by the number of the turn that wrote it."""
         self.due = now + INTERVAL_S
         """Before this time, `tick` has nothing to do."""
         self._written = False
 
     def wrote(self) -> None:
-        """Take note that the log has grown. An idle node writes no checkpoints."""
+        """Record that the log has grown. An idle node writes no checkpoints."""
         self._written = True
 
     def tick(self, *, now: float, turn_number: int, oldest_in_flight: int | None) -> list[tuple[int, bytes]]:

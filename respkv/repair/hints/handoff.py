@@ -1,15 +1,19 @@
 """Deliver hints to the nodes that they are for (Dynamo section 4.6). Pure.
 
-A batch goes through `_prepare` (load its records), `_send`, `on_ack` (load them again) and `_drop_delivered`.
+A *hint* records that a replica, its *owner*, has missed a write of a key. This file sends the current records of the
+hinted keys to each owner in batches. A batch goes through `_prepare` (load its records), `_send`, `on_ack` (load them
+again) and `_drop_delivered`.
 
-Rule 1: a hint goes when its owner has acknowledged the record that was hinted, or a newer one. Later writes do not
-matter: the owner took them itself, or their coordinator has added a new hint.
+Rule 1: a hint is dropped when its owner has acknowledged the hinted record, or a newer one. Later writes do not matter:
+the owner received them itself, or their coordinator has added a new hint.
 Rule 2: an owner gets one batch at a time, and a growing pause after each timeout. Otherwise links and queues would fill
 up just when a node returns (the hint storms of Scylla). No batch times out while the link has much to send. A late
 acknowledgement still counts. The pause does not grow after a refusal, and ends when the owner returns.
-Rule 3: between two batches it rests as long as all background work does after a piece of this size (see `pace`).
-Rule 4: hints for another region go to the node that leads their key there at present, and enter like other writes.
-Rule 5: a sync delivers a large collection. At most `SYNCS_MAX` run for one owner, because each keeps a copy open.
+Rule 3: between two batches delivery pauses as long as any background work does after that many bytes (see `pace`).
+Rule 4: hints for another region go to the node that leads their key there at present, and are replicated there like
+other cross-region writes.
+Rule 5: a large collection is delivered by `collection_sync`. At most `SYNCS_MAX` syncs run for one owner, because each
+keeps a copy open.
 """
 
 from __future__ import annotations
@@ -42,17 +46,19 @@ BATCH_KEYS_FIRST = 32
 BATCH_BYTES_MAX = 256 * 1024
 SYNCS_MAX = 32
 RECORD_BYTES_MIN = 200
-"""A shorter record counts as this long for the pace. All nodes deliver at once, and the owner has to load each key."""
+"""For throttling, a record counts as at least this long. All nodes deliver at once, and the owner has to load each
+key."""
 ANSWER_S = 2.0
 """The timeout of a batch, in addition to the time that a long record takes (`transfer_s`)."""
 REST_AFTER_FAILURE_S = 1.0
 WAY_BACK_S = 1.0
-"""After a cut, the link from a far node can open so much later than the link to it. Until then its answers are lost."""
+"""After a network partition, the link from a node in another region can open this much later than the link to it. Until
+then its answers are lost."""
 UNANSWERED_MAX = 16
 """How many batches are remembered for late acknowledgements."""
 REST_BEFORE_UNSENDABLE_S = 30.0
-"""The pause if all records left are too long for a frame. Somebody has to write them again, or to resolve their
-siblings."""
+"""The pause if all remaining records are too long for a frame. They stay so until a client overwrites them or resolves
+their siblings."""
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -69,7 +75,7 @@ class _Batch:
 
 
 class _Flow:
-    """The delivery to one owner."""
+    """The state of the delivery to one owner."""
 
     def __init__(self, turn: Turn) -> None:
         self.backoff = PeerBackoffs(turn, ANSWER_S)
@@ -86,7 +92,7 @@ class _Flow:
         """How many records were too long since the last batch was sent."""
         self.syncs_count = 0
         self.waits_for_syncs = False
-        """Whether the last batch had only large collections, so that the end of their syncs ends the rest."""
+        """Whether the last batch had only large collections. If so, the end of their syncs shortens the pause."""
 
     def timeout_s(self) -> float:
         return self.backoff.next_s + transfer_s(self.sent_bytes) * self.backoff.factor
@@ -108,10 +114,10 @@ class Handoff:
         sync_collection: Callable[[NodeId, bytes, Callable[[bool], None]], None],
         rows_max: Callable[[], int] = lambda: BATCH_KEYS_MAX,
     ) -> None:
-        """`replicas` returns the replicas of a partition.
+        """Set up delivery. `replicas` returns the replicas of a partition.
 
-        `pause_s` returns how long to rest after a number of bytes that were sent at some time. `sync_collection` gives
-        a node what it lacks of a large or long collection, and tells whether that was possible. `rows_max` returns how
+        `pause_s` returns how long to pause, given the bytes that were sent and the time of sending. `sync_collection`
+        sends a node what it lacks of a large collection, and reports whether that succeeded. `rows_max` returns how
         many records a node of this region can take at once without delaying its clients.
         """
         self._me = me
@@ -126,7 +132,7 @@ class Handoff:
         self._flows: dict[NodeId, _Flow] = {}
         self.usable: frozenset[NodeId] = frozenset()
         self.set_aside: frozenset[NodeId] = frozenset()
-        """Owners that are away, and will be rebuilt or have left the ring. Their hints go to the present replicas."""
+        """Owners that are down, and will be rebuilt or have left the ring. Their hints go to the current replicas."""
         self.batches_total = 0
         self._near: frozenset[NodeId] = frozenset()
         self._far_members: Mapping[NodeId, str] = {}
@@ -187,16 +193,17 @@ class Handoff:
         return node in self._replicas(self._store.partition(key))
 
     def _heirs(self, owner: NodeId, key: bytes) -> Sequence[NodeId]:
-        """Return the nodes that should have a key which was hinted for an owner. That may be one of them."""
+        """Return the nodes that should receive a key that was hinted for `owner`. They may include `owner`."""
         partition = self._store.partition(key)
         replicas, far = self._replicas(partition), self._far_members
         leaders = self._far_leaders[partition] if far else ()
         if owner in far and owner in replicas:
-            # In a linearizable database each replica gets its own hints. Two that are down would pass them to and fro.
+            # In a linearizable database each replica gets its own hints. Otherwise the hints of two replicas that are
+            # down would be reassigned back and forth.
             return [owner]
         if owner in far:
             return [node for node in (*leaders, *replicas) if far.get(node) == far[owner]]
-        # This region may have left. Or the owner was forgotten, and with it its region.
+        # This node's region may have left, or the owner was forgotten and its region is unknown.
         return replicas if replicas and owner in self._near else (*replicas, *leaders)
 
     # --- sending
@@ -210,11 +217,12 @@ class Handoff:
             size += cost
             if size >= BATCH_BYTES_MAX:
                 break
-        # The cost of a hint is that of its write, which may be a short change of a long record.
+        # A hint's size is the size of its write, which may be a short change of a long record. So limit the batch
+        # again.
         keys = self._load_queue.pieces(keys)[0]
         flow.wake_at, flow.waits_for_syncs = math.inf, False
-        # Each write that has a hint by now is merged, or waits for the disk before this batch. So the batch will
-        # contain it.
+        # Every write that has a hint by now is already merged, or is ahead of this batch in the load queue. So the
+        # batch will contain it.
         batch = _Batch(self._hints.begin_delivery(owner, keys), {})
         self._load_queue.when_loaded(keys, lambda: self._send(owner, flow, batch, keys))
 
@@ -299,15 +307,15 @@ class Handoff:
         flow.wake_at = now + flow.timeout_s()
 
     def _pause(self, flow: _Flow) -> None:
-        """Leave an owner alone for a while, because it did not take a batch."""
+        """Back off, because the owner did not accept a batch."""
         flow.awaited = None
         flow.wake_at = self._turn.now + REST_AFTER_FAILURE_S * flow.backoff.factor
         flow.backoff.failed()
 
     def expect(self, owner: NodeId, sequence: int, pairs: Sequence[bytes]) -> None:
-        """Wait for a long write that became a hint when it timed out, but may still be on its way.
+        """Wait for the acknowledgement of a long write that timed out and became a hint, but may still be in flight.
 
-        It is sent again only when this fails as well. An acknowledgement of the write drops the hint.
+        The write is sent again only if this wait times out too. A late acknowledgement drops the hint.
         """
         rows = self._hints.rows.get(owner, {})
         items = iter(pairs)
@@ -315,7 +323,7 @@ class Handoff:
         if sent and (flow := self._flow(owner)).wake_at < math.inf:
             batch = _Batch(self._hints.begin_delivery(owner, sent), sent, may_be_outdated=True)
             self._await(flow, sequence, batch, size=sum(map(len, pairs)))
-            # No pause follows, because it was no background work.
+            # Do not throttle afterwards: this was a client's write, not background work.
             flow.sent_bytes = 0
 
     # --- answers
@@ -333,7 +341,7 @@ class Handoff:
                 self._load_queue.when_loaded(list(batch.identities), partial(self._drop_delivered, peer, batch))
 
     def _rest(self, flow: _Flow) -> None:
-        """Pause before the next batch, because the owner has taken this one."""
+        """Schedule the next batch after the owner has acknowledged this one."""
         flow.awaited = None
         sharers = sum(owner in self.usable for owner in self._hints.rows)
         flow.wake_at = self._turn.now + self._pause_s(flow.sent_bytes * max(sharers, 1), flow.sent_at)
@@ -348,7 +356,7 @@ class Handoff:
             self._hints.postpone(peer, batch.identities)
 
     def on_peer_opened(self, peer: NodeId) -> None:
-        """Begin anew with a far node, once it can answer. Hints for the absent nodes of its region wait, too."""
+        """Reset the backoff for a node in another region, and for the down nodes there, now that it can answer."""
         far = self._far_members
         for owner in self._hints.rows if peer in far else ():
             if owner == peer or (far.get(owner) == far[peer] and owner not in self.usable):
@@ -378,16 +386,16 @@ class Handoff:
             return True
         if batch.may_be_outdated:
             return False
-        # The copy of a fallback goes with its last hint. That hint has to deliver exactly this copy, which may hold a
-        # write that this node took while it was still a replica.
+        # A fallback deletes its copy together with the last hint. So that hint must deliver exactly this copy, which
+        # may hold a write that this node accepted while it was still a replica.
         is_kept = self._is_replica(self._me, key)
         return is_kept or any(key in rows for other, rows in self._hints.rows.items() if other != owner)
 
     def release(self) -> None:
         """Drop all hints but keep the copies, because this node was removed from the ring.
 
-        The copies may be older than tombstones that were deleted everywhere. So `cleanup` offers them to the replicas,
-        which can tell.
+        The copies may be older than tombstones that were purged everywhere. So `cleanup` offers them to the replicas,
+        which can detect that.
         """
         for owner, rows in list(self._hints.rows.items()):
             self._turn.log.append(
@@ -395,9 +403,9 @@ class Handoff:
             )
 
     def _pass_on(self, owner: NodeId, keys: list[bytes]) -> bool:
-        """Turn hints for a node that is no replica of these keys any more into hints for the replicas.
+        """Reassign the hints of an owner that is no longer a replica of these keys to the current replicas.
 
-        Returns whether all could move.
+        Returns whether all hints were reassigned.
         """
         store, hints, turn = self._store, self._hints, self._turn
         excluded = self.set_aside | hints.closed | {owner}
@@ -411,7 +419,7 @@ class Handoff:
                     pair = [key, store.get_for_log(key)]
                     hints.add(node, pair, since, replaces=True)
                     turn.log.append((LOG_HINTS, _encode([node, pair])))
-            # A region that holds nothing any more needs nothing.
+            # If the owner's region no longer stores this partition, the hint is not needed.
             if replicas or (not heirs and owner in self._far_members):
                 passed.append(key)
         self._drop(owner, passed, reason="moved")
@@ -424,8 +432,8 @@ class Handoff:
         fallback_copies = [
             key for key in dropped if not self._is_replica(self._me, key) and not self._hints.is_held(key)
         ]
-        # The copies go first. A power cut may leave only one of the two entries, and a copy without a hint would stay
-        # for ever.
+        # Delete the copies first. A power failure may keep only the first of the two log entries, and a copy without a
+        # hint would never be deleted.
         delete_copies(fallback_copies, store=self._store, turn=self._turn)
         if dropped:
             self._turn.log.append((LOG_HINTS_DROPPED, _encode([owner, dropped])))

@@ -1,8 +1,8 @@
 """Find out which nodes may hold hints for replicas that have returned. Pure.
 
-After a start or a cut, a replica lacks the writes that other nodes keep for it as hints. Until they are delivered, R
-replicas may all lack an acknowledged write. A command that reads a key before it writes it therefore also asks the
-nodes that may hold such hints.
+After a restart or a network partition, a replica lacks the writes that other nodes keep for it as hints. Until they are
+delivered, R replicas may all lack an acknowledged write. A command that reads a key before it writes it therefore also
+asks the nodes that may hold such hints.
 
 Rule 1: nodes are asked directly, because gossip is late and shortens long lists.
 Rule 2: as long as any node cannot reach a replica, new hints for it may be stored anywhere. So all nodes count as
@@ -29,7 +29,7 @@ ROUND_INTERVAL_S = 0.5
 
 
 class HintsHeld(msgspec.Struct, array_like=True):
-    """A node's answer."""
+    """A node's answer to the RPC "hints-held"."""
 
     owners: list[str]
     """The nodes for which it holds hints."""
@@ -41,7 +41,7 @@ HINTS_HELD: Final = RpcMethod("hints-held", argument=NOTHING, answer=packed(Hint
 
 
 class HintHolders:
-    """Asks all live nodes for their hints, from the return of a node until no hints for live nodes are left."""
+    """Polls all live nodes for their hints, from the time a node returns until no hints for live nodes are left."""
 
     def __init__(
         self, *, me: NodeId, turn: Turn, operations: Operations, hints: HintBook, on_change: Callable[[], None]
@@ -59,10 +59,10 @@ class HintHolders:
         self._is_asking = False
         self._due = math.inf
         self.holders: Mapping[NodeId, frozenset[NodeId]] = {}
-        """The nodes that may hold hints, for each live node that may lack writes."""
+        """For each live node that may lack writes: the nodes that may hold hints for it."""
 
     def see(self, members: frozenset[NodeId], usable: frozenset[NodeId]) -> None:
-        """Take note of the nodes that can be reached now."""
+        """Record which nodes are reachable now. If one has returned, start polling."""
         self._members = members
         if usable - self._usable - {self._me}:
             self._doubted = usable

@@ -1,8 +1,8 @@
 """Count the time in which all members of the cluster are up. Pure.
 
-Tombstones wait for this time and not for the clock, because a stalled node finishes its old requests only when it runs
-again. An absence stops the count but does not reset it. Otherwise one short stall in each `tombstone-grace` would keep
-all tombstones for ever.
+The cluster is *calm* during that time. The grace period of tombstones is measured in calm time and not by the clock,
+because a stalled node finishes its old requests only when it runs again. An absence stops the count but does not reset
+it. Otherwise one short stall in each `tombstone-grace` would keep all tombstones for ever.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Final
 LOOK_S: Final = 0.5
 """How often the cluster is observed."""
 UNOBSERVED_S: Final = 2 * LOOK_S
-"""No more time counts after an observation, because this node may be the stalled one."""
+"""At most this much time counts after an observation, because this node itself may have stalled."""
 SPANS_MAX: Final = 1000
 
 
@@ -25,7 +25,7 @@ class Calm:
         self._spans: list[tuple[float, float]] = []
         """For each calm span: what this clock showed at its beginning, and the monotonic time then."""
         self._seconds = 0.0
-        """What it showed at the last observation."""
+        """What this clock showed at the last observation."""
         self._observed_at = -math.inf
         self._is_calm = False
         self.interruptions_total = 0
@@ -39,7 +39,7 @@ class Calm:
         if is_calm and not self._is_calm:
             self._spans.append((self._seconds, now))
             if len(self._spans) > SPANS_MAX:
-                # Its time then counts as part of the span before it, so tombstones wait longer.
+                # The dropped span then counts as part of the span before it, so tombstones wait longer.
                 del self._spans[1]
         self._observed_at, self._is_calm = now, is_calm
 
@@ -51,9 +51,9 @@ class Calm:
         return self._seconds + (min(now - self._observed_at, UNOBSERVED_S) if self._is_calm else 0.0)
 
     def age_s(self, calm_s: float, now: float) -> float:
-        """Return how old something has to be so that the cluster has been calm for `calm_s` since.
+        """Return how many seconds back one has to go to cover `calm_s` seconds of calm time.
 
-        Infinite if nothing is so old.
+        Returns infinity if the cluster has not been calm for that long yet.
         """
         shown_s = self.seconds(now) - calm_s
         if shown_s < 0 or not self._spans:

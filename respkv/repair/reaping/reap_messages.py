@@ -1,4 +1,4 @@
-"""What the leader of a partition asks of all members to reap its keys. `tombstones` describes the steps. Pure."""
+"""The RPCs with which the leader of a partition purges tombstones. `tombstones` describes the steps. Pure."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Reap(msgspec.Struct, array_like=True):
 
     epoch: int
     below: bytes
-    """A stamp above all that is deleted."""
+    """A stamp that is higher than the stamps of all deleted records."""
     batch: Batch
     living: list[bytes]
     """The present actors of all members."""

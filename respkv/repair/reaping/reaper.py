@@ -1,22 +1,22 @@
-"""Delete tombstones and the like once all replicas have them. `tombstones` explains when that is safe. Pure.
+"""Purge ("reap") tombstones and expired records once all replicas have them. `tombstones` says when that is safe. Pure.
 
-A leader reaps only while the cluster is calm: all members are up and have their data. Members that were away for too
-long do not count, because they are rebuilt when they return. `tombstone-grace` and the rest between two steps are
+A leader reaps only while the cluster is calm: all members are up and have their data. Members that were down for too
+long do not count, because they are rebuilt when they return. `tombstone-grace` and the pause between two steps are
 measured in calm time (see `calm`).
 
-A pass goes through the partitions. It finds reapable records in memory, and by their names if they are only in the
-tables (`storage.cold_reapable`). It scans the tables of a partition only if those names have not fitted. The next pass
+A pass goes through the partitions. It finds reapable records in memory, and those that are only on disk in a list of
+their keys (`storage.cold_reapable`). It scans a partition on disk only if that list has overflowed. The next pass
 begins when all batches of this one have ended, so no key is in two batches.
 
 All replicas delete only what is still exactly what the leader asked about, and log each deletion.
 
 With several regions, one node reaps a partition for all of them: its first primary in the oldest region. A leader in
-another one may change a collection just before the last step reaches it. Then the regions hold the same elements with
-different contexts, which no read repairs. So both sides compare them.
+another region may change a collection just before the last step reaches it. Then the regions hold the same elements
+with different contexts, which no read repairs. So both sides compare them.
 
-In a linearizable database a tombstone goes only if no replica's proposal names its key, and all have the same promise
-on their disks. Otherwise a later leader could bring an older write again. Its collections are never settled, because
-that could undo a proposed removal.
+In a linearizable database a tombstone is purged only if no replica's proposal names its key, and all have the same
+promise on their disks. Otherwise a later leader could apply an older write again. Its collections are never settled,
+because that could undo a proposed removal.
 """
 
 from __future__ import annotations
@@ -65,21 +65,22 @@ from respkv.versions.vectors import settled
 
 ANSWER_S: Final = 5.0
 REST_S: Final = 6.0
-"""Links that are silent for this long are closed, and messages that were still on their way there are lost."""
+"""The pause between the look and the deletion. Links that are silent for this long are closed, so no older message can
+still arrive."""
 PASS_PAUSE_S: Final = 5.0
 LONG_PASS_S: Final = 60.0
 BATCH_BYTES_MAX: Final = 256 << 10
 ASKING_MAX: Final = 32
-"""Batches about which the members are being asked."""
+"""How many batches may wait for the answers of the members at once."""
 LOADING_MIN: Final = 2
 OWED_PER_BATCH: Final = 2000
-"""Under `maxmemory` the members have to load the keys, and clients wait behind that. So more batches begin only as the
-arrears grow."""
+"""One more batch may be in flight for each this many keys of backlog. Under `maxmemory` the members have to load the
+keys, and clients wait behind those loads."""
 UNDER_WAY_BYTES_MAX: Final = 256 << 20
 UNDER_WAY_BYTES_MIN: Final = 8 << 20
 UNDER_WAY_SHARE: Final = 64
-"""Under `maxmemory`, batches may take this part of it, within the limits above. Most of them are resting, and packed.
-The lower limit lets a leader reap 40,000 short keys a second."""
+"""Under `maxmemory`, batches may take `maxmemory // UNDER_WAY_SHARE`, within the limits above. Most of them are
+resting, and packed. The lower limit lets a leader reap 40,000 short keys a second."""
 KEY_OVERHEAD_BYTES: Final = 200
 """What a candidate costs besides its key while it is not packed."""
 BATCH_OVERHEAD_BYTES: Final = 500
@@ -89,29 +90,29 @@ SCANNED_PER_KEY: Final = 2
 SCAN_ROWS: Final = 500
 SCAN_PAUSE_S: Final = 0.05
 RESTS: Final = b"rests"
-"""The result of a look after which the batch goes on."""
+"""The result of a look that found agreement. The batch then waits for `REST_S`."""
 CHANGED: Final = b"+CHANGED\r\n"
-"""With several regions, the answer of a member that has left out a collection in the last step."""
+"""With several regions, the answer of a member that skipped a collection in the last step because it had changed."""
 HINTS_ARE_HELD: Final = "hints are held"
 
 
 @dataclass(slots=True)
 class _Batch:
-    """Keys on their way through the steps of `tombstones`."""
+    """Keys that go through the steps look, rest and reap together (see `tombstones`)."""
 
     candidates: list[Candidate]
-    """Those on which all members have agreed so far."""
+    """The records on which all members have agreed so far."""
     keys_count: int
-    """How many it began with."""
+    """How many keys the batch began with."""
     size: int
-    """The memory that it takes."""
+    """The memory that the batch takes, in bytes."""
     members: list[NodeId]
     epoch: int
     living: list[bytes] | None = None
     """The actors of the members at the first look."""
     disturbances: int = 0
     rested_at_s: float = 0.0
-    """In calm time."""
+    """When the rest ends, in calm time."""
     packed: bytes = b""
     """The candidates while the batch rests."""
 
@@ -122,7 +123,7 @@ class Reaper:
     def __init__(
         self, local: LocalNode, *, fold_candidates: FoldCandidates, compare_far: Callable[[list[bytes]], None]
     ) -> None:
-        """`compare_far` has some keys compared with the other regions."""
+        """`compare_far` schedules a comparison of some keys with the other regions."""
         self._local = local
         self._compare_far = compare_far
         self._fold_candidates = fold_candidates
@@ -147,7 +148,7 @@ class Reaper:
         self._asking_count = 0
         self._resting: deque[_Batch] = deque()
         self._under_way_count = 0
-        """Keys in batches."""
+        """How many keys are in unfinished batches."""
         self._bytes_under_way = 0
         self._obstacle = self._last_obstacle = ""
         """Why some keys could not be reaped in this pass, and in the last one."""
@@ -156,9 +157,9 @@ class Reaper:
         self.reaped_total = 0
         """Records that this node deleted."""
         self.settled_total = 0
-        """Records with siblings, and collections, that it shortened."""
+        """Records with siblings, and collections, that this node shortened."""
         self.unconfirmed_total = 0
-        """Keys that it asked about as their leader, and whose replicas were not all equal."""
+        """Keys that this node asked about as their leader, and whose replicas were not all equal."""
 
     def tick(self) -> None:
         """Observe the cluster, finish batches that have rested, and start a pass if it is time."""
@@ -190,7 +191,7 @@ class Reaper:
         return now + self._resting[0].rested_at_s - self._calm.seconds(now)
 
     def _asking_max(self) -> int:
-        """A batch asks all members, so the farthest one sets the pace."""
+        """Return how many batches may be in flight. Each asks all members, so the farthest member decides."""
         return ASKING_MAX * max(map(self._local.pace_for, self._local.table.far_members), default=1)
 
     def figures(self) -> dict[str, int | str]:
@@ -248,9 +249,9 @@ class Reaper:
         return math.ceil(age_s * 1000) if self._calm.is_running(now) and age_s < math.inf else None
 
     def is_relay_late(self) -> bool:
-        """Return whether this node has a write on its way to another region that may be older than a ripe record.
+        """Return whether a write in flight to another region may be older than a record that is ready to be reaped.
 
-        Such a write can still become a hint. Under load some writes are always on their way, but they are young.
+        Such a write can still become a hint. Under load some writes are always in flight, but they are recent.
         """
         sent_since = min(self._local.coordinator.writes.relay.sent_since().values(), default=math.inf)
         return self._local.turn.now - sent_since >= self._grace_s() / 2
@@ -263,7 +264,7 @@ class Reaper:
         return not self._local.live.hints_outstanding().keys().isdisjoint(self.members())
 
     def _disturbances(self) -> int:
-        """Return a number that changes whenever a node was away or hints were held."""
+        """Return a number that changes whenever a node was down or hints were held."""
         return self._calm.interruptions_total + self._hinted_count
 
     # --- find what can be reaped
@@ -289,7 +290,7 @@ class Reaper:
         return b""
 
     def _search(self, partition: int, before_ms: int) -> Generator[Step, Any, None]:
-        """Find the ripe records of a partition. They have been reapable since `before_ms` or longer."""
+        """Find the records of a partition that have been reapable since `before_ms` or earlier."""
         local, key_counts = self._local, self._local.store.key_counts
         # Both lists are made in one turn, so that a record which is loaded or unloaded meanwhile is in only one.
         in_memory = key_counts.reapable[partition]
@@ -309,20 +310,23 @@ class Reaper:
             yield from self._scan(partition, {*keys, *named})
 
     def _select_loaded(self, partition: int, keys: list[bytes]) -> None:
-        # A key that was in memory already has kept its outdated name.
+        # A key that was already in memory still has a stale entry in `cold_reapable`.
         for key in keys:
             self._local.store.key_counts.cold_reapable.drop_name(partition, key)
         self._select(keys)
 
     def _wait_for_calm(self) -> Generator[Step, Any, int]:
-        """Return `ripe_age_ms`. A pass that ended at each interruption might never reach the last partitions."""
+        """Wait until the cluster is calm, and return `ripe_age_ms`.
+
+        A pass that ended at each interruption might never reach the last partitions.
+        """
         while (age_ms := self.ripe_age_ms()) is None:
             yield Pause(self._local.turn.now + LOOK_S)
             self._arrears.clear()
         return age_ms
 
     def _spend(self, keys_count: int) -> Generator[Step, Any, None]:
-        """Begin the batches that are full, and leave the node to its clients if this step has done enough."""
+        """Start the batches that are full, and yield to clients if this step has handled enough keys."""
         local, arrears = self._local, self._arrears
         yield from self._begin_batches(KEYS_PER_BATCH)
         arrears.pay(keys_count)
@@ -347,7 +351,7 @@ class Reaper:
         ]
 
     def _select(self, keys: Iterable[bytes]) -> None:
-        """Add the keys that are ripe to those that were found."""
+        """Add the keys whose records are old enough to be reaped to `_found`."""
         store, hints, age_ms = self._local.store, self._local.hints, self.ripe_age_ms()
         if age_ms is None:
             return
@@ -383,7 +387,10 @@ class Reaper:
         return KEEP
 
     def _scan(self, partition: int, seen: set[bytes]) -> Generator[Step, Any, None]:
-        """Find ripe records in the tables, and keep the names of the others. This pass is done with the keys `seen`."""
+        """Scan a partition on disk for records to reap, and list the keys that are not ready yet.
+
+        `seen` are the keys that this pass has already handled.
+        """
         local, store = self._local, self._local.store
         self._scan_at[partition] = local.turn.now + self._grace_s() / 2
         cold_reapable = store.key_counts.cold_reapable
@@ -404,7 +411,7 @@ class Reaper:
             # Load them before they are judged, because the tables may lack later writes.
             yield from local.when_loaded(ripe, partial(self._select, ripe))
             yield from self._spend(len(ripe) + len(rows) // SCANNED_PER_KEY)
-            # Most of a large table may be of no use here, so it is read slowly unless there is much to reap.
+            # Most rows of a large table may not be reapable, so scan slowly unless there is much to reap.
             if not self._arrears.owed and SCANNED_PER_KEY * len(ripe) <= len(rows):
                 yield Rest(local.turn.now + SCAN_PAUSE_S * max(len(rows), 1) / SCAN_ROWS)
         cold_reapable.end_scan(partition)
@@ -412,7 +419,7 @@ class Reaper:
     # --- look, rest, reap: see `tombstones`
 
     def _begin_batches(self, size_min: int) -> Generator[Step, Any, None]:
-        """Begin with what was found, as long as there are at least `size_min` keys."""
+        """Start batches from `_found`, as long as it has at least `size_min` keys."""
         while len(self._found) >= size_min:
             if not self._has_room():
                 yield Until(self._has_room, math.inf)
@@ -426,7 +433,7 @@ class Reaper:
             self._start(self._look, _Batch(candidates, len(candidates), size, self._pass_members, self._pass_epoch))
 
     def _has_room(self) -> bool:
-        """Return whether another batch may begin. Those that have rested go first."""
+        """Return whether another batch may begin. Batches that have finished their rest take priority."""
         asking_max = self._asking_max() // 2
         if not self._local.store.residency.resident:
             asking_max = min(asking_max, LOADING_MIN + self._arrears.owed // OWED_PER_BATCH)
@@ -488,7 +495,8 @@ class Reaper:
             return b""
         if batch.disturbances != self._disturbances() and not (yield from self._find_agreement(batch)):
             return b""
-        # What this node has written since, even in this turn, may reach the others after the request.
+        # Skip the keys that this node has written since the look, even in this turn. Such a write may reach the others
+        # after the request.
         get, keys = local.store.get, [each.key for each in batch.candidates]
         records = yield from local.when_loaded(keys, lambda: {key: get(key) for key in keys})
         agreed = [each for each in batch.candidates if self._hash(each.key, records[each.key]) == each.hash]
@@ -509,9 +517,9 @@ class Reaper:
         return [LOOK_RPC.served_by(self._serve_look), REAP_RPC.served_by(self._serve_reap)]
 
     def _serve_look(self, request: RpcRequest, look: Look) -> None:
-        """Return one byte for each key, 1 if it may be deleted, and this node's actor.
+        """Answer with one byte for each key, 1 if it may be deleted, and this node's actor.
 
-        It answers when its log is durable.
+        The answer is sent once the log is durable.
         """
         if look.epoch != self._local.cluster.ring.epoch or self._local.replica.rebuilding or self._cannot_delete():
             request.answer(b"-ERR this node has another ring, or lacks data or disk space\r\n")
@@ -531,7 +539,10 @@ class Reaper:
         self._local.load_queue.when_loaded([each.key for each in look.batch], answer)
 
     def _agrees(self, candidate: Candidate, named: set[bytes]) -> bool:
-        """`named` are the keys in this node's proposals, and in the writes that it passes on for other regions."""
+        """Return whether this node agrees to reap a record.
+
+        `named` are the keys in this node's proposals, and in the writes that it passes on for other regions.
+        """
         local, key = self._local, candidate.key
         partition = local.store.partition(key)
         record = local.store.held(partition, key)
@@ -591,8 +602,8 @@ class Reaper:
                     store.update(partition, key, collection)
                 else:
                     self._settle(partition, key)
-                # A large collection is not logged. If the tables do not get it either, it is compared with the others
-                # again.
+                # A large collection is not logged. If the change does not reach the tables either, the replicas are
+                # compared again.
                 shortened += (key, store.get_for_log(key))
         delete_copies(dropped, store=store, turn=self._local.turn, by_all=True)
         self._local.log_writes(shortened)
@@ -600,7 +611,7 @@ class Reaper:
         self.settled_total += len(shortened) >> 1
 
     def _settle(self, partition: int, key: bytes) -> None:
-        """Shorten the context of a collection. Its totals are left to folds, for which this begins no switch."""
+        """Shorten the context of a collection. Its totals are left to `shortening`, and no format switch is begun."""
         local = self._local
         collection = local.store.open(partition, key)
         collection.settle()

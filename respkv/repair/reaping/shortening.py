@@ -1,20 +1,23 @@
 """Fold totals, and shorten the contexts of collections that are too busy for `reaper`. See `datatypes.folding`. Pure.
 
-The leader of a key notes which ones need it, and does it while the cluster is calm:
+Each restart of a leader leaves metadata in the collections that it has written: an interval in the causal context, and
+a total in each number that it has incremented. A *fold* replaces old totals by their sum. The leader of a key notes
+when the key needs this, and shortens it while the cluster is calm:
 
     shorten-look    keys                   ->  what each member has seen of them, unless it holds a hint, and its actor
     a write         the folds
     shorten-floor   what the leader has seen up to a new floor. Each replica that has seen it too raises its floor
 
-Rule 1: The leader shortens a key only if it has seen all that any member has, and nobody holds a hint for the key.
+Rule 1: The leader shortens a key only if it has seen all that any member has, and no member holds a hint for the key.
 Rule 2: A floor is older than `tombstone-grace`, so that no request can still bring a write below it.
 Rule 3: A replica that misses either step differs from the others, and is repaired like any other.
 Rule 4: A fold has a stamp from before the look. So it cannot outlive a FLUSHALL or an expiry that the members get after
 they have answered.
-Rule 5: From its look to its fold, a node lets no other one shorten the key. So of two leaders, one knows the other's
+Rule 5: From its look to its fold, a node lets no other node shorten the key. So of two leaders, one knows the other's
 fold.
-Rule 6: Folds are a feature. Its switch ends the way back to earlier releases, so a few totals do not begin it.
-Rule 7: Unused receipts are removed by the node that has noted them, even if it leads the key no more, as after a cut.
+Rule 6: Folds need a newer format. Switching to it rules out a downgrade, so a few totals do not trigger the switch.
+Rule 7: Unused receipts are removed by the node that has noted them, even if it no longer leads the key, as after a
+network partition.
 Rule 8: The leaders of several regions pause for different times. Otherwise they could refuse each other for ever.
 """
 
@@ -52,7 +55,7 @@ ANSWER_S: Final = 5.0
 CELLS_PER_STEP: Final = 100
 RECEIPTS_PER_STEP: Final = 500
 TOTALS_BEFORE_SWITCH_MAX: Final = 6
-"""An upgrade of one node after the other adds two or three totals to a number."""
+"""Up to this many totals in a number do not trigger the format switch. A rolling upgrade adds two or three."""
 
 
 class LookAnswer(msgspec.Struct, array_like=True):
@@ -60,7 +63,8 @@ class LookAnswer(msgspec.Struct, array_like=True):
 
     actor: Annotated[bytes, msgspec.Meta(min_length=ACTOR_BYTES, max_length=ACTOR_BYTES)]
     contexts: list[bytes | None]
-    """For each key an identity with what it has seen, or None if it holds a hint or is about to fold the key."""
+    """For each key, an identity with the member's causal context. None if the member holds a hint or is about to fold
+    the key."""
 
 
 Floor = tuple[bytes, bytes, Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]]
@@ -81,9 +85,10 @@ class Shortening:
         members: Callable[[], list[NodeId]],
         ripe_age_ms: Callable[[], int | None],
     ) -> None:
-        """`members` have to agree.
+        """`members` returns the nodes that have to agree.
 
-        `ripe_age_ms` tells how old a write must be so that no older one is under way, or None during unrest.
+        `ripe_age_ms` returns how old a write must be so that no older one is in flight, or None while the cluster is
+        not calm.
         """
         self._local = local
         self._fold_candidates = fold_candidates
@@ -113,7 +118,7 @@ class Shortening:
         self._due = self._local.turn.now + PAUSE_S * (1 + ring.regions.index(ring.region_of(self._local.me)) / 2)
 
     def _pass(self, fold_candidates: dict[bytes, set[Place]]) -> Steps:
-        """Shorten some keys. If the pass ends early, the others are noted again at their next change."""
+        """Shorten the candidates. If the pass ends early, the remaining keys are noted again at their next change."""
         local = self._local
         table = local.table
         folded: dict[bytes, int] = {}
@@ -135,7 +140,8 @@ class Shortening:
                 break
             yield from local.background.step()
         if self._is_switching or local.table.ring is not table.ring:
-            # The switch makes a new ring. The folds that wait for it must not need another change of their keys.
+            # A format switch makes a new ring. Queue the keys again, so that their folds do not depend on another
+            # write.
             for key, places in fold_candidates.items():
                 for place in [None, *places]:
                     self._fold_candidates.add(key, place)
@@ -145,7 +151,7 @@ class Shortening:
         return max(self._local.coordinator.clock.last - (age_ms << LOGIC_BITS), 0)
 
     def _find_unused_receipts(self) -> Generator[Step, Any, dict[bytes, set[Place]]]:
-        """Return the ripe receipts that apply to no total. A key is noted again until it has no unused ones."""
+        """Return the old receipts that apply to no total. A key stays queued until it has no unused receipts."""
         local, store, age_ms = self._local, self._local.store, self._ripe_age_ms()
         ripe = 0 if age_ms is None else self._ripe_stamp(age_ms)
         found: dict[bytes, set[Place]] = {}
@@ -162,14 +168,14 @@ class Shortening:
                     work = 0
                     yield from local.background.step()
                     if store.elements.get(key) is not collection:
-                        # It was packed or dropped, and its sections may be freed.
+                        # The collection was packed or dropped meanwhile, and its sections may have been freed.
                         if collection is not None and collection.is_divided():
                             self._fold_candidates.note_receipts(key, local.coordinator.clock.last)
                         break
         return found
 
     def _open_unless_reaped(self, key: bytes, ripe: int) -> Collection | None:
-        """Return a collection, unless it is a tombstone at rest. The reaper deletes that with its receipts."""
+        """Return a collection, unless it is an old tombstone. The reaper deletes those together with their receipts."""
         store = self._local.store
         partition, record = store.partition(key), store.get(key)
         if not self._local.replica.holds[partition] or not is_collection(record):
@@ -219,7 +225,7 @@ class Shortening:
         return all(other is not None and context_of(other).is_within(mine) for other in others)
 
     def _fold(self, key: bytes, places: list[Place], basis: FoldBasis, folded: dict[bytes, int]) -> bytes:
-        """Return the delta, or nothing. `folded` has the stamp of the last fold of each key in this pass."""
+        """Return the delta of a fold, or b"". `folded` has the stamp of the last fold of each key in this pass."""
         assert key in self._folding  # Rule 5.
         store, upgrades = self._local.store, self._local.upgrades
         collection = store.open(store.partition(key), key)
@@ -237,7 +243,7 @@ class Shortening:
         for kind, part in delta.parts.items():
             for name, cell in part.cells.items():
                 if numbers_of(kind).replaced_by(cell[1][0]):
-                    # The next pass drops the names.
+                    # The new sum lists the totals that it has replaced. The next pass drops that list.
                     self._fold_candidates.add(key, (kind, name))
         return delta.pack()
 

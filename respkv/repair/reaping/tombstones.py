@@ -1,8 +1,11 @@
 """When tombstones, expired records and the vectors of siblings can be deleted. Pure.
 
-Rule 1: a tombstone may go when all replicas have it, and when nothing older is left anywhere: no hint, no copy on a
-fallback, no request under way. This means all regions. Age alone is never enough: a replica that was away for longer
-would bring the deleted value back.
+A tombstone keeps an older copy of a deleted value from coming back, so purging ("reaping") it too early undoes the
+deletion. This file has the rules and the checks of single records. `reaper` runs the protocol.
+
+Rule 1: a tombstone may be purged when all replicas have it, and when nothing older is left anywhere: no hint, no copy
+on a fallback, no request in flight. This applies across all regions. Age alone is never enough: a replica that was down
+for longer would bring the deleted value back.
 Rule 2: this takes three steps:
 
     look   The leader of the partition (its first primary) asks all members. Each primary says whether it has exactly
@@ -11,11 +14,11 @@ Rule 2: this takes three steps:
            closed.
     reap   All replicas delete the record if they still have exactly this one.
 
-If a node was away during the rest, or hints were held, an old write may have become a hint since the look. Then the
+If a node was down during the rest, or hints were held, an old write may have become a hint since the look. Then the
 look is repeated.
 
-Rule 3: a replica that missed the last step, or forgot it in a power cut, brings the tombstone back by anti-entropy. It
-is reaped again.
+Rule 3: a replica that missed the last step, or lost it in a power failure, brings the tombstone back by anti-entropy.
+The tombstone is then reaped again.
 Rule 4: in the same way, all replicas shorten the vectors of siblings and the contexts of collections to what is still
 needed. The leader shortens its own copy in the turn in which it asks the others. So its next write reaches them after
 that.
@@ -49,8 +52,8 @@ REAP: Final = 1
 SETTLE: Final = 2
 """Shorten the vectors of siblings, or the context of a collection."""
 RAISE_FLOOR: Final = 3
-"""Takes the place of SETTLE for a collection in the last step. There, SETTLE means `Collection.collapse`, which can
-undo a deletion. Nodes of respkv 0.1.0 ignore this plan, and get the floor by repair."""
+"""Replaces SETTLE for a collection in the last step, where SETTLE means `Collection.collapse`, which can undo a
+deletion. Nodes of respkv 0.1.0 ignore this plan, and get the floor by repair."""
 
 
 def plan(record: bytes, *, wall_ms: int) -> int:
@@ -77,7 +80,7 @@ def is_ripe(record: bytes, *, clock: int, wall_ms: int, grace_ms: int) -> bool:
 
 
 def stamp_above(record: bytes) -> bytes:
-    """Return the stamp below which writes of this key are too late once the record was deleted."""
+    """Return the stamp below which writes of this key must be refused once the record has been purged."""
     return pack_stamp(newest_stamp_of(record) + 1)
 
 

@@ -1,19 +1,20 @@
 """Delete this node's copies of partitions that it does not hold any more. Pure.
 
-They are left over when partitions have moved to other nodes.
+Such copies are left over when partitions have moved to other nodes. This node lists them to a current replica, sends
+the records that the replica lacks, and then deletes them.
 
-Rule 1: a copy is only deleted when a node that holds the partition has the same version, or one that replaces it. What
-that node lacks, it is sent first.
+Rule 1: a copy is only deleted when a node that holds the partition has the same version, or one that replaces it.
+Records that it lacks are sent to it first.
 Rule 2: a copy with a hint stays until the hint was delivered.
-Rule 3: a deleted value must not return. So a version that the other node may have deleted and forgotten counts as
+Rule 3: a deleted value must not return. So a version that the other node may have deleted and purged counts as
 replaced.
 Rule 4: a replica drops the copies of a node that was removed from the ring if they may have been deleted meanwhile (see
 `coordinator.old_copies`).
-Rule 5: the copies of a region that has left go to another one. They are compared by hash trees, because a list of all
-keys would be too much for the wide link.
-Rule 6: a record that fits no frame stays, and its partition is tried again. The other copies do not wait for it.
-Rule 7: no node holds the promise and the proposal of a shard that no longer exists, so they are just deleted. They name
-no write, because the shards change only while the database is empty.
+Rule 5: the copies of a region that has left go to another region. They are compared by hash trees, because a list of
+all keys would be too much for the link between the regions.
+Rule 6: a record that is too long for a frame stays, and its partition is retried. The other copies do not wait for it.
+Rule 7: no node holds the promise and the proposal of a shard that no longer exists, so they are just deleted. They
+refer to no write, because the shards change only while the database is empty.
 """
 
 from __future__ import annotations
@@ -46,11 +47,13 @@ from respkv.versions.records import (
 LOOK_S = 0.5
 ANSWER_S = 5.0
 ROWS_PER_READ = 1000
-"""After a deletion, the keys of a partition have to be sorted again."""
+"""Rows in memory are read in large batches, because each deletion forces the keys of the partition to be sorted
+again."""
 FAR_ROWS = 400
 """How many rows are listed at once for a node in another region."""
 DROP_COST_BYTES = 3 * ROW_COST_BYTES
-"""A row is scanned, looked up by the other node, looked up again here, deleted, and at last compacted."""
+"""The cost of deleting a row, for throttling. It is scanned, looked up by the other node, looked up again here,
+deleted, and finally compacted."""
 UNFROZEN_SHARE, UNFROZEN_MIN = 8, 10_000
 """A start needs memory for each deletion that it replays from the log. So the cleanup asks for a freeze, which lets the
 log be deleted, once its deletions would take `maxmemory // UNFROZEN_SHARE` and number at least `UNFROZEN_MIN`."""
@@ -59,7 +62,7 @@ LACKING: Final = RpcMethod("lacking", argument=packed(Listing), answer=packed(li
 
 
 class Cleanup:
-    """Finds and deletes such copies."""
+    """Finds the copies of partitions that this node no longer holds, hands them over and deletes them."""
 
     def __init__(
         self, local: LocalNode, *, freeze_soon: Callable[[], None], save_file: Callable[[str, bytes], None]
@@ -70,14 +73,14 @@ class Cleanup:
         self._is_running = False
         self._backoff = PeerBackoffs(local.turn, ANSWER_S)
         self._clean_epoch = -1
-        """The epoch of the ring for which nothing is left over."""
+        """The last epoch of the ring for which the cleanup is complete."""
         self._cleared: dict[int, int] = {}
-        """For each partition, the last epoch for which nothing is left over. The store does not count what is only on
-        disk."""
+        """For each partition, the last epoch in which it was cleared. The store cannot tell, because it does not count
+        rows that are only on disk."""
         self._blocked: set[int] = set()
-        """The partitions of which the present run has kept a record (rule 6)."""
+        """The partitions in which the current run has kept a record that is too long for a frame. They are retried."""
         self._unclear: list[int] = []
-        """The partitions of the present run."""
+        """The partitions that the current run has to clear."""
         self.size = CleanupSize(turn=local.turn, save_file=save_file)
         self._publish_at = 0.0
         self._frozen_total = 0
@@ -115,9 +118,9 @@ class Cleanup:
             self._end(epoch)
 
     def _report(self, partitions: list[int], epoch: int) -> None:
-        """Tell the others how many of these partitions have to be cleared before the ring changes."""
-        # The only replicas of the others are lost. A change of the ring has to give them to nodes that can take these
-        # copies.
+        """Publish how many of these partitions must still be cleared before the ring may change."""
+        # Do not count partitions whose replicas are all lost. The ring has to change first, to assign them to nodes
+        # that can take these copies.
         lost = self._local.live.lost
         awaited = [
             number
@@ -150,7 +153,7 @@ class Cleanup:
         self._is_running = False
 
     def _run(self, partitions: list[int], epoch: int) -> Steps:
-        """Clear those partitions together whose copies the same node holds. Most have few keys."""
+        """Clear the partitions, grouped by the replica that takes their copies, because most have few keys."""
         local = self._local
         yield from local.background.step()
         whole = {node for node in local.live.usable() if not local.live.lacks_data(node)}
@@ -158,7 +161,7 @@ class Cleanup:
         for partition in partitions:
             held[next((node for node in self._holders(partition) if node in whole), "")].append(partition)
         self._blocked.clear()
-        # Those that no live node holds come last.
+        # Partitions without a live replica sort last.
         for holder in sorted(held, reverse=True):
             if not holder or not (yield from self._clear(holder, held[holder])):
                 break
@@ -179,10 +182,10 @@ class Cleanup:
     def _clear(self, holder: NodeId, partitions: list[int]) -> Generator[Step, Any, bool]:
         """Delete all copies of these partitions.
 
-        Returns False if this node holds one again, or if the other node cannot take its data.
+        Returns False if this node has become a replica of one of them again, or if `holder` cannot take the data.
         """
         local = self._local
-        # The copies of a node that may have been removed have to be judged one by one.
+        # If this node may have been removed from the ring, the receiver has to check its copies one by one.
         is_far = local.is_far(holder) and not local.cluster.ring.is_outsider(local.me)
         given = {each for each in partitions if is_far and not local.table.routes[each].is_linearizable}
         if given and not (yield from self._give_far(holder, sorted(given))):
@@ -197,7 +200,7 @@ class Cleanup:
         return not exchange.failure and not exchange.has_left_out
 
     def _drop_all(self, holder: NodeId | None, partitions: list[int]) -> Generator[Step, Any, bool]:
-        """Without a `holder`, the copies have been handed over already."""
+        """Hand over and delete all rows of the partitions. If `holder` is None, they were handed over already."""
         local = self._local
         rows: Rows = []
         is_far = holder is not None and local.is_far(holder)
@@ -217,7 +220,7 @@ class Cleanup:
         return (yield from self._drop(holder, rows))
 
     def _drop(self, holder: NodeId | None, rows: Rows) -> Generator[Step, Any, bool]:
-        """Delete some copies, and let clients have their turn."""
+        """Hand over and delete a batch of rows, and then pause so that clients are served."""
         local = self._local
         yield from local.wait_for_room()
         began = local.turn.now
@@ -238,7 +241,7 @@ class Cleanup:
         return True
 
     def _hand_over(self, holder: NodeId, rows: Rows) -> Generator[Step, Any, Rows | None]:
-        """Send another node the rows that it lacks. Returns those that it has now, or None after a failure."""
+        """Send a replica the rows that it lacks. Returns the rows that it has now, or None after a failure."""
         try:
             lacking: list[int] = yield from self._backoff.ask(LACKING.to([holder], listing_of(rows)))
             if not all(0 <= index < len(rows) for index in lacking):
@@ -254,7 +257,7 @@ class Cleanup:
         return not local.hints.is_held(key) and not local.replica.holds[local.store.partition(key)]
 
     def _delete_in_tables(self, rows: Rows) -> Rows:
-        """Delete the unchanged rows that are not in memory. Returns those that have to be deleted through memory."""
+        """Delete the unchanged rows that are only on disk. Returns the rows that have to be deleted through memory."""
         local, direct = self._local, self._local.direct_rows
         left = direct.drop([row for row in rows if self._may_delete(row[0])], local.turn.log)
         unfrozen_max = max(local.cluster.settings.maxmemory // UNFROZEN_SHARE // ENTRY_OVERHEAD_BYTES, UNFROZEN_MIN)
@@ -271,7 +274,7 @@ class Cleanup:
         ]
         delete_copies(dropped, store=store, turn=self._local.turn)
 
-    # --- The part of the other node.
+    # --- The receiving replica.
 
     def rpc_handlers(self) -> list[RpcHandler]:
         return [LACKING.served_by(self._serve_lacking)]
@@ -281,7 +284,10 @@ class Cleanup:
         self._local.operations.start(self._answer_lacking(listing), on_done=request.answer)
 
     def _answer_lacking(self, listing: Listing) -> Steps:
-        """Most versions are equal. Only the other keys are loaded, so that the keys of clients stay in memory."""
+        """Answer which of the listed versions this node lacks.
+
+        Most versions are equal. Only the differing keys are loaded, so that the keys that clients use stay in memory.
+        """
         local = self._local
         unequal = unequal_part(listing, (yield from local.peek(listing.keys)))
         lacking = yield from local.when_loaded(unequal.keys, lambda: self._lacking(unequal))

@@ -1,5 +1,8 @@
 """How far a copy or a cleanup of partitions has come, in keys, and the files that keep this through a restart. Pure.
 
+A move, a rebuild or a cleanup can take a long time. The classes here count its progress for `respkv status`, and save
+it in small files, so that a restarted node skips the partitions that it has finished.
+
 Rule 1: a file names a partition only after its records are durable.
 Rule 2: a file names the copy or the ring that it belongs to. It is ignored for any other one, because an earlier
 release may have used the directory meanwhile, and knows nothing of the file.
@@ -23,12 +26,12 @@ SAVE_INTERVAL_S: Final = 2.0
 
 
 class CopyProgress:
-    """The share of each partition that was copied, weighed by the partition's keys."""
+    """The progress of a copy: the copied fraction of each partition, weighted by its number of keys."""
 
     def __init__(self, partitions: Iterable[int], *, finished: Mapping[int, int], earlier_total: int = 0) -> None:
-        """`finished` has the partitions that were copied earlier, each with its number of keys.
+        """`finished` maps the partitions that an earlier attempt has copied to their numbers of keys.
 
-        `earlier_total` is how many keys there were to copy then, or 0. It counts until each source has answered.
+        `earlier_total` is how many keys that attempt had to copy, or 0. It is used until every source has answered.
         """
         self._earlier_total = earlier_total
         self._shares = dict.fromkeys(partitions, 0.0)
@@ -51,7 +54,7 @@ class CopyProgress:
         self._keys_done += more * self._shares[partition]
 
     def advance(self, partition: int, share: float) -> None:
-        """Note that a share of a partition, from 0 to 1, is copied. Keys are spread evenly over their hashes."""
+        """Record that a fraction of a partition, from 0 to 1, is copied. Keys are spread evenly over their hashes."""
         more = min(share, 1.0) - self._shares[partition]
         if more > 0:
             self._shares[partition] += more
@@ -69,11 +72,11 @@ class CopyProgress:
         return (self.keys() or (0, 0))[1]
 
     def percent(self) -> int:
-        """Return how much is copied. Partitions count alike while the number of keys is unknown."""
+        """Return the percentage that is copied. All partitions count equally while the number of keys is unknown."""
         total = self.total()
         if not total:
             return int(100 * self._shares_total / max(len(self._shares), 1))
-        # A part of a key counts, too. Rounding removes the errors of the sum.
+        # Fractions of keys count too. Rounding removes the floating-point error of the sum.
         return int(round(100 * self._keys_done / total, 3))
 
 
@@ -84,7 +87,7 @@ class _Saved(msgspec.Struct):
 
 
 class FinishedPartitions:
-    """The partitions that one copy has finished, and their small file."""
+    """The partitions that one move or rebuild has finished, and the file that keeps them through a restart."""
 
     def __init__(self, name: str, *, turn: Turn, save_file: Callable[[str, bytes], None]) -> None:
         self.name = name
@@ -96,7 +99,7 @@ class FinishedPartitions:
         self._save_at = 0.0
 
     def restore(self, content: bytes) -> None:
-        """Take the file that the start has found. If it cannot be understood, everything is copied again."""
+        """Load the content of the file at startup. If it is invalid, everything is copied again."""
         self._has_file = bool(content)
         try:
             self._saved = msgspec.json.decode(content, type=_Saved)
@@ -104,7 +107,7 @@ class FinishedPartitions:
             self.clear()
 
     def of(self, copy: str) -> dict[int, int]:
-        """Return the finished partitions of a copy, each with its number of keys (rule 2)."""
+        """Return the finished partitions with their numbers of keys, or nothing if the file is of another copy."""
         return dict(self._saved.finished) if self._saved.copy == copy else {}
 
     def total_of(self, copy: str) -> int:
@@ -146,7 +149,7 @@ class CleanupSize:
         self._save_at = math.inf
 
     def restore(self, content: bytes) -> None:
-        """Take the file that the start has found."""
+        """Load the content of the file at startup."""
         self._has_file = bool(content)
         with contextlib.suppress(msgspec.MsgspecError):
             self._saved = msgspec.json.decode(content, type=tuple[int, int])

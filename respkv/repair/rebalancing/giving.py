@@ -20,7 +20,7 @@ from respkv.versions.records import is_identity
 def give_records(local: LocalNode, node: NodeId, rows: Rows, backoff: PeerBackoffs) -> Generator[Step, Any, set[bytes]]:
     """Send rows, and wait until the node has logged them. Returns the keys of rows that were too large to send.
 
-    Raises RpcFailedError or PeerProtocolError if the node may lack others, too.
+    Raises RpcFailedError or PeerProtocolError if any other row may not have arrived.
     """
     left_out: set[bytes] = set()
     pairs: list[bytes] = []

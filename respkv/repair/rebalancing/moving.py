@@ -1,14 +1,15 @@
 """This node's part in a change of the ring: it copies and compares the partitions that move to it. Pure.
 
-`placement.ring` has the stages. In each stage a node publishes how far it is, and `ring_changes` starts the next one.
+`placement.ring` has the stages. In each stage a node publishes its progress, and `ring_changes` starts the next stage.
+A *newcomer* is a node that becomes a replica of a partition.
 
 Rule 1: a newcomer reads each partition once, from one replica. Comparing hash trees finds what that replica lacked, and
-what nodes have written meanwhile that did not know the newcomer yet.
-Rule 2: a comparison counts only if both nodes knew of the stage when it began. From then on they refuse writes of nodes
-that do not.
+the writes of coordinators that did not know of the newcomer yet.
+Rule 2: a comparison counts only if both nodes knew of the stage when it began. From then on they refuse writes from
+nodes that do not know of it.
 Rule 3: the end of a stage is published when the copies are on the disk. After a restart, the partitions that were not
 finished are copied again.
-Rule 4: the promise and the proposal of a group are fetched apart from that. A comparison leaves out
+Rule 4: the Paxos state of a group (its promise and its proposal) is fetched separately, because a comparison skips
 records that keep changing.
 Rule 5: each region moves its own copies. If a region has none of a partition, or gives up its last ones, the present
 replicas give it to the other regions in the second stage (see `regions.comparisons`).
@@ -35,7 +36,7 @@ LOOK_S = 0.1
 
 
 class Moving:
-    """Works on the present stage."""
+    """Does this node's work in the current stage of a move, and publishes its progress."""
 
     def __init__(
         self,
@@ -46,24 +47,25 @@ class Moving:
         set_aside: Callable[[], int],
         save_file: Callable[[str, bytes], None],
     ) -> None:
-        """`has_compared_far` is `has_compared` of `regions.comparisons`. `set_aside` returns that of `Rebuild`."""
+        """`has_compared_far` is `has_compared` of `regions.comparisons`. `set_aside` returns `Rebuild.set_aside`."""
         self._set_aside = set_aside
         self._local = local
         self._anti_entropy = anti_entropy
         self._has_compared_far = has_compared_far
         self._epoch = -1
-        """The ring that this node works for."""
+        """The epoch of the ring whose stage this node is working on."""
         self._transfer: PartitionTransfer | None = None
         self._is_done = self._is_ending = False
         self._look_at = 0.0
         self._lacking_ballots: set[int] = set()
-        """The groups whose hidden records this node has yet to fetch in this stage."""
+        """The groups whose promise and proposal this node has yet to fetch in this stage."""
         self._is_fetching = False
         self._moves: frozenset[Move] = frozenset()
         self._began_s = 0
         """When the present transfer began, in unix seconds."""
         self.finished = FinishedPartitions(MOVED_FILE, turn=local.turn, save_file=save_file)
-        """The partitions that it has copied in this change. Nodes that join meanwhile make new rings."""
+        """The partitions copied so far in this move. They are kept across epochs, because each node that joins
+        meanwhile makes a new ring."""
 
     def next_due(self) -> float:
         ring = self._local.cluster.ring
@@ -72,7 +74,7 @@ class Moving:
     def tick(self) -> None:
         local, ring = self._local, self._local.cluster.ring
         if self._epoch != ring.epoch:
-            # The work begins in the next turn, because this one has taken over the ring.
+            # Start the work in the next turn, because this turn has already had to install the new ring.
             self._begin(ring)
             return
         self._look_at = local.turn.now + LOOK_S
@@ -188,7 +190,7 @@ class Moving:
 
 
 def progress_of(published: object, epoch: int) -> str:
-    """Return how far a node is with the stage of this epoch: a percentage, `done`, or nothing if it has not begun."""
+    """Return a node's progress in the stage of this epoch: a percentage, `done`, or "" if it has not begun."""
     if not isinstance(published, str):
         return ""
     at, _, how_far = published.partition(".")

@@ -1,14 +1,17 @@
 """Copy whole partitions from their replicas: for a node that lost its data, and for one that becomes a replica. Pure.
 
+`PartitionTransfer` chooses the replicas to read from, its *sources*, and pages through their rows with the RPC "rows".
+Each answer is a *piece*. `TransferServer` is the source's side.
+
 Rule 1: a partition is complete once enough replicas were read from end to end, and none of these lacks data itself. If
 all replicas that are not lost were read, there is nothing more to copy.
 Rule 2: copies are merged, so writes that arrive meanwhile are safe.
 Rule 3: a node that may have to set aside its own data sends none of it: it may be older than tombstones that were
-deleted everywhere, and a copy would bring deleted values back.
+purged everywhere, and a copy would bring deleted values back.
 Rule 4: a replica in another region is read only if this region may lack acknowledged writes, and then a single one.
-Comparisons bring what that one lacks.
-Rule 5: a piece is collected and stored in short steps, at the pace of moves. Between regions it keeps to the common
-rate instead, because the wide link also carries the writes of clients.
+Anti-entropy brings what that replica lacks.
+Rule 5: a piece is collected and stored in short steps, throttled like any move. Between regions the general rate limit
+of background work applies instead, because that link also carries the writes of clients.
 """
 
 from __future__ import annotations
@@ -40,19 +43,21 @@ from respkv.transport.steps import Pause, Result, RpcRequest, Step, Steps, Until
 from respkv.versions.records import is_identity
 
 NEAR_ROWS, NEAR_PIECE_S = 1000, 0.05
-"""A node asks for so many rows at once inside its region, or for as many as `handoff-rate-max` allows in this time."""
+"""Within its region, a node asks for `NEAR_ROWS` rows at once, or for as many as `handoff-rate-max` allows in
+`NEAR_PIECE_S`."""
 STEP_BYTES_PER_ROW = 600
-"""A step has fewer rows if they are longer than this."""
+"""A step has fewer rows if their average size is above this."""
 PIECE_ROWS = 150
 """How many rows an answer has if the request names no number. Releases up to 0.6.0 merge an answer in one turn."""
 SPARING_ROWS = 40
-"""How many it has then while there are clients."""
+"""Replaces `PIECE_ROWS` while there are clients."""
 FAR_PIECES_MAX = 64
 """An answer to another region has as many pieces as the pace allows in two round trips, up to this number."""
 LONG_PIECES_MAX = 4
-"""However many pieces it has, it ends at this many times `WORK_PIECE_BYTES`."""
+"""An answer to another region ends at this many times `WORK_PIECE_BYTES`, however many pieces it has."""
 NEAR_PIECES_MAX = 3
-"""The same limit within a region. It is below a megabyte, so that values of that size travel one at a time."""
+"""An answer within a region ends at this many times `WORK_PIECE_BYTES`. That is below a megabyte, so that values of
+that size travel one at a time."""
 PARTITIONS_PER_RPC = 256
 ANSWER_S = 5.0
 RETRY_S = 0.1
@@ -61,9 +66,11 @@ PIECE_S = 2.0
 WEIGH_INTERVAL_S = 10.0
 """How often a source is asked for the sizes of its partitions. One that has just started can only estimate them."""
 LARGE_SHARE_MAX = 0.99
-"""A partition is complete only when enough sources have sent it to its end."""
+"""The highest progress that copying large collections can report. A partition is complete only when enough sources have
+sent all of it."""
 PEEK_SHARE = 4
-"""If more than this part of a step's keys exist here, they are probably equal, and are compared before a merge."""
+"""If more than one in this many of a step's keys exist here, they are probably equal, and are compared before a
+merge."""
 
 
 class Wanted(msgspec.Struct, array_like=True):
@@ -73,9 +80,10 @@ class Wanted(msgspec.Struct, array_like=True):
     cluster: bytes
     partitions: list[int]
     first_hash: int
-    """Where to go on in the first partition."""
+    """The hash at which to resume in the first partition."""
     rows_max: int = 0
-    """How many rows to send at most, or 0 to let the source choose. Releases up to 0.6.0 ignore this and the rest."""
+    """How many rows to send at most, or 0 to let the source choose. Releases up to 0.6.0 ignore this and later
+    fields."""
     weighed: list[int] = []
     """The partitions whose numbers of keys are wanted."""
 
@@ -85,9 +93,9 @@ class RowsAnswer(msgspec.Struct, array_like=True):
 
     pairs: list[bytes]
     done: int
-    """How many of the partitions it has sent to their end."""
+    """How many of the requested partitions the source has sent completely."""
     next_hash: int
-    """Where to go on in the next one."""
+    """The hash at which to resume in the next partition."""
     is_whole: bool
     """Whether the source has all its data, and could send all of it."""
     reaped_below: bytes
@@ -111,7 +119,7 @@ def _cost_bytes(pairs: list[bytes]) -> int:
 
 
 def _rows_like(rows_count: int, size: int, *, bytes_max: int) -> int:
-    """Return how many rows fill `bytes_max`, if they are as long as some that have `size` bytes together."""
+    """Return how many rows fill `bytes_max`, estimated from a sample of `rows_count` rows with `size` bytes."""
     return bytes_max * rows_count // size + 1 if size else bytes_max
 
 
@@ -120,7 +128,7 @@ def _rows_per_step(local: LocalNode) -> int:
 
 
 class PartitionTransfer:
-    """Copies some partitions from the replicas that are read at present."""
+    """Copies partitions from the replicas that currently serve their reads."""
 
     def __init__(
         self,
@@ -131,10 +139,10 @@ class PartitionTransfer:
         finished: Mapping[int, int],
         earlier_total: int = 0,
     ) -> None:
-        """`sources_needed` says from how many replicas a partition is read. If there are fewer, all are read.
+        """`sources_needed` returns from how many replicas a partition is read. If there are fewer, all are read.
 
-        `finished` is that of an earlier transfer, whose partitions are not read again. `earlier_total` is how many
-        keys that transfer had to copy.
+        `finished` has the partitions that an earlier transfer has completed, which are not read again. `earlier_total`
+        is how many keys that transfer had to copy.
         """
         partitions = list(partitions)
         self._local = local
@@ -148,7 +156,7 @@ class PartitionTransfer:
         """For each partition the sources that were read from end to end. Their records are in the log, but perhaps not
         on the disk yet."""
         self._whole: defaultdict[int, set[NodeId]] = defaultdict(set)
-        """Those of them that had all their data."""
+        """For each partition, the sources in `_read` that had all their data."""
         self._backoffs: dict[NodeId, PeerBackoffs] = {}
         self._running: dict[NodeId, frozenset[int]] = {}
         """The sources that are being read, with their partitions."""
@@ -156,7 +164,7 @@ class PartitionTransfer:
         """The routes and the lost nodes when partitions were last assigned to sources. None after a source was read, or
         has failed."""
         self._large: dict[NodeId, bytes] = {}
-        """The large collection that each source has begun to send last."""
+        """The large collection that is being copied from each source."""
         self._large_counts: Counter[tuple[NodeId, int]] = Counter()
         """How many large collections each source has sent of each partition."""
         self.keys_total = 0
@@ -181,17 +189,17 @@ class PartitionTransfer:
         self._assigned_by = None
 
     def _assign(self) -> dict[NodeId, list[int]]:
-        """Return what to read from whom now, and forget the partitions that are complete.
+        """Return the partitions to read from each source now, and remove the complete ones from `_left`.
 
-        Nodes that lack data are only read if there are not enough others. What they still have may be older than
-        tombstones that were deleted everywhere.
+        Nodes that lack data are only read if there are not enough others. Their remaining records may be older than
+        tombstones that were purged everywhere.
         """
         local = self._local
         usable = local.live.usable()
         lacking = {node for node in usable if node != local.me and local.live.lacks_data(node)}
         assigned: dict[NodeId, list[int]] = {node: [] for node in sorted(usable - {local.me})}
         distances_s = self._distances_s(usable)
-        # What another region is sending already must not cross the wide link twice.
+        # A partition that is already being read from another region must not cross that link twice.
         crossing = {each for source, some in self._running.items() if local.is_far(source) for each in some}
         left = []
         for partition in self._left:
@@ -210,7 +218,7 @@ class PartitionTransfer:
         return {source: partitions for source, partitions in assigned.items() if partitions}
 
     def _sources(self, partition: int) -> tuple[set[NodeId], int]:
-        """Return the replicas that may still be read, and how many with all their data are needed."""
+        """Return the replicas that may still be read, and how many more sources with all their data are needed."""
         local = self._local
         read, whole = self._read.get(partition, set()), self._whole.get(partition, set())
         useless = {local.me, *local.live.lost, *read}
@@ -293,7 +301,7 @@ class PartitionTransfer:
             self.finished[partition] = self.progress.size(partition)
 
     def _note_progress(self, partition: int, share: float) -> bool:
-        """Note which share of a partition the next source has sent. Returns whether the partition is complete."""
+        """Record which fraction of a partition the current source has sent. Returns whether it is complete."""
         unread, missing = self._sources(partition)
         read_count, unread_count = len(self._read.get(partition, ())), min(len(unread), missing)
         self.progress.advance(
@@ -355,7 +363,7 @@ class PartitionTransfer:
     def _store(self, pairs: list[bytes]) -> Generator[Step, Any, None]:
         """Store records, and wait until they are in the log.
 
-        Otherwise a slow disk would have an endless queue in front of it.
+        Without this backpressure, the queue of a slow disk would grow without bound.
         """
         local = self._local
         self.keys_total += len(pairs) >> 1
@@ -363,7 +371,7 @@ class PartitionTransfer:
         if PEEK_SHARE * len(left) > len(pairs) and not local.store.residency.resident:
             rows = zip(left[::2], left[1::2], (yield from local.peek(left[::2])), strict=True)
             left = [word for key, record, held in rows if record != held for word in (key, record)]
-        # `keep` counts the others.
+        # `keep` counts the bytes of the records in `left`.
         local.coordinator.statistics.copied_bytes_total += sum(map(len, pairs)) - sum(map(len, left))
         if left and not self.is_over:
             local.replica.keep(left, lambda: None)
@@ -376,7 +384,7 @@ class TransferServer:
     """Serves the RPC "rows"."""
 
     def __init__(self, local: LocalNode, *, may_set_aside: Callable[[], bool]) -> None:
-        """`may_set_aside` tells whether this node may have to set aside its own data."""
+        """`may_set_aside` returns whether this node's data may be discarded for a rebuild. It then sends none."""
         self._local = local
         self._may_set_aside = may_set_aside
 

@@ -1,24 +1,24 @@
 """Decide when the ring changes: which partitions move, and when each stage begins. Pure.
 
 Operators and new nodes only change the list of members. What follows from it is decided here, on the live voter with
-the lowest id. If that node dies, the next one goes on, because everything that has to be known is in the ring and in
-what the nodes publish.
+the lowest id. If that node dies, the next one continues, because all the state is in the ring and in what the nodes
+publish.
 
-Rule 1: one change at a time. Members that come meanwhile are planned together afterwards, because ten single changes
-copy much more.
+Rule 1: one change at a time. Members that join meanwhile are planned together afterwards, because ten single changes
+would copy much more data.
 Rule 2: a stage waits for every newcomer, and for every other live node that will hold the partitions. It does not wait
-for nodes that are away or whose disks are full, as long as the others have every acknowledged write, nor for nodes that
+for nodes that are down or whose disks are full, as long as the others have every acknowledged write, nor for nodes that
 are lost.
-Rule 3: no change begins while a member is away, unless it is to leave. Where its data belongs is not known before it
-returns or leaves. Nor does one begin while a node that stays has old copies of partitions: it could get one back, with
-values that were deleted meanwhile.
-Rule 4: a member whose disk was lost does not come back: another node runs at its address. It leaves the ring without
-being told. So does a member without partitions once another one that stays runs at its address: that node had been
+Rule 3: no change begins while a member is down, unless it was told to leave. Where its data belongs is not known before
+it returns or leaves. Nor does a change begin while a staying node has leftover copies of partitions: it could become
+their replica again, and bring back values that were deleted meanwhile.
+Rule 4: a member whose disk was lost does not come back: another node runs at its address. It is removed from the ring
+automatically. So is a member without partitions once another staying member runs at its address: the former had been
 started on an empty directory by mistake.
-Rule 5: after a newcomer was away for some time, its copies are no longer waited for by writes: the change goes back to
-its first stage.
+Rule 5: if a newcomer is down for `ABSENCE_MAX_S`, the change goes back to its first stage, so that writes no longer
+wait for that node.
 Rule 6: each region has its own quorums, so each is judged alone. A region that gets its first copies, or gives up its
-last ones, also waits until enough of the present replicas have given theirs across the wide link.
+last ones, also waits until enough of the present replicas have sent their copies to the other regions.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from respkv.transport.steps import Rest, Steps
 from respkv.transport.turn import Turn
 
 TURN_TO_DECIDE_S = 0.5
-"""How often a node finds out whether it is its turn to decide."""
+"""How often a node checks whether it has become the node that decides on changes."""
 LOOK_S = 0.1
 GATHER_S = 1.0
 """How long the list of members has to stay as it is before partitions move."""
@@ -54,7 +54,7 @@ RETRY_S = 1.0
 def next_sets(
     ring: Ring, counts: Mapping[str, int], turn: Turn, machines: Machines = NO_MACHINES, *, mends: bool = False
 ) -> Generator[Rest, None, tuple[ReplicaSet, ...]]:
-    """Work out the next replica sets, with this many copies in each region, and rest between the steps."""
+    """Compute the next replica sets, with `counts` copies in each region. Yields between the steps."""
     steps = plan_sets(ring, counts, machines, mends=mends)
     while True:
         try:
@@ -66,7 +66,7 @@ def next_sets(
 
 
 def unready(ring: Ring, membership: Membership, live: frozenset[NodeId]) -> list[NodeId]:
-    """Return the staying members that are away, or still have old copies from an earlier change (rule 3)."""
+    """Return the staying members that block a change: they are down, or have not finished their cleanup."""
     staying = [member.node for member in ring.members if member.weight]
     return [
         node for node in staying if node not in live or membership.application_value(node, CLEANUP) != f"{ring.epoch}.0"
@@ -74,7 +74,7 @@ def unready(ring: Ring, membership: Membership, live: frozenset[NodeId]) -> list
 
 
 class RingChanges:
-    """Starts the stages."""
+    """Proposes the next ring: starts moves, advances their stages, and removes members that were replaced."""
 
     def __init__(self, local: LocalNode, ring_paxos: RingPaxos) -> None:
         self._local = local
@@ -85,10 +85,10 @@ class RingChanges:
         self._since = 0.0
         """When this node first saw the present ring."""
         self._moves: frozenset[Move] | None = None
-        """Those of the present ring, once they were needed."""
+        """The moves of the current ring, computed on first use."""
         self._away_since: dict[NodeId, float] = {}
         self._told: set[str] = set()
-        """What the log says about this ring. Without a majority, the same change is tried again every second."""
+        """The messages already logged for this ring. Without a majority, the same change is retried every second."""
 
     def next_due(self) -> float:
         return math.inf if self._is_proposing else self._look_at
@@ -110,7 +110,8 @@ class RingChanges:
             steps = self._next(ring)
         else:
             self._look_at = now + TURN_TO_DECIDE_S
-            # A newcomer that decides may never have heard where the lost member was.
+            # Any node may propose this, because a new node that decides may never have learned the lost member's
+            # address.
             displaced = self._without_displaced(ring, after_s=2 * ABSENCE_MAX_S)
             steps = self._ring_paxos.choose(displaced) if displaced else None
         if steps:
@@ -143,11 +144,11 @@ class RingChanges:
         return self._plan(ring) if is_due and not self._must_wait(ring) else None
 
     def _without_displaced(self, ring: Ring, *, after_s: float) -> Ring | None:
-        """Return the next ring if a new node runs at the address of a member that is away, or else None.
+        """Return the next ring if a new node runs at the address of a member that is down, or else None.
 
-        The member may have moved, and be about to return. So it has to be away for some time, and is only forgotten
-        once it holds nothing. A node that holds partitions is not new: containers that restart may get each other's
-        addresses. It displaces only a member that holds none, and only if it stays itself.
+        The member may have moved, and be about to return. So it has to be down for `after_s`, and is only forgotten
+        once it holds nothing. A node that holds partitions does not count as new, because restarted containers may swap
+        addresses. Such a node displaces only a member without partitions, and only if it is not leaving itself.
         """
         local = self._local
         if local.turn.now - self._since < after_s:
@@ -174,7 +175,7 @@ class RingChanges:
         )
 
     def _must_wait(self, ring: Ring) -> bool:
-        """Return whether a node is away that is to hold data, or still has old copies from an earlier change."""
+        """Return whether a staying member is down, or still has leftover copies from an earlier change."""
         live = self._local.live.usable()
         staying = {member.node for member in ring.members if member.weight}
         away = staying - live
@@ -186,7 +187,7 @@ class RingChanges:
         return bool(unready(ring, self._local.membership, live))
 
     def _tell(self, level: str, text: str) -> None:
-        """Write to the log what it does not say yet about the present ring."""
+        """Log a message, at most once for each ring."""
         if text not in self._told:
             self._told.add(text)
             self._local.turn.events.append((level, text))
@@ -206,9 +207,9 @@ class RingChanges:
         return (yield from self._ring_paxos.choose(following))
 
     def _new_disks(self, ring: Ring) -> dict[NodeId, str]:
-        """Return the new directories of nodes that have started with copies.
+        """Return the new directory ids of the nodes that were started on a copied directory.
 
-        Their votes count again once the ring names these.
+        The votes of these nodes count again once the ring has their new ids.
         """
         membership = self._local.membership
         changed = {}
@@ -224,7 +225,7 @@ class RingChanges:
         return changed
 
     def _name(self, disks: Mapping[NodeId, str], ring: Ring) -> Steps:
-        """Have a ring chosen that names new directories."""
+        """Propose a ring with the new directory ids of these nodes."""
         named = ring.with_members(ring.with_disks(disks).members, is_due=False)
         try:
             return (yield from self._ring_paxos.choose(named))
@@ -233,9 +234,9 @@ class RingChanges:
             raise
 
     def _in_other_zones(self, ring: Ring) -> list[Member]:
-        """Return the members with their present zones, or nothing if the ring has these already.
+        """Return the members with their current zones, or an empty list if the ring is up to date.
 
-        Data moves when an operator says so, because often several nodes get new zones one after the other.
+        Data moves only when an operator asks for it, because several nodes often get new zones one after the other.
         """
         zones = self._local.membership.zones()
         if all(zones.get(member.node, member.zone) == member.zone for member in ring.members):
@@ -275,11 +276,11 @@ class RingChanges:
         return self._meet_all_reads(knowing | self._local.live.lost, {(move.partition, move.present) for move in moves})
 
     def _can_read(self, moves: list[Move], done: frozenset[NodeId]) -> bool:
-        """Return whether every read of the next replicas meets one that was compared."""
+        """Return whether every read quorum of the next replica sets includes a node that has finished comparing."""
         return self._meet_all_reads(done, {(move.partition, move.following) for move in moves})
 
     def _meet_all_reads(self, nodes: frozenset[NodeId], sets: set[tuple[int, frozenset[NodeId]]]) -> bool:
-        """Return whether each read quorum of these partitions and replica sets has one of the nodes."""
+        """Return whether every read quorum of these (partition, replica set) pairs includes one of `nodes`."""
         quorums = self._local.table.quorums
         return all(
             len(replicas & nodes) > len(replicas) - quorums(partition, replicas=len(replicas)).r
@@ -288,7 +289,7 @@ class RingChanges:
         )
 
     def _have_given(self, moves: list[Move], done: frozenset[NodeId]) -> bool:
-        """Return whether the present replicas that are done have every acknowledged write of their region."""
+        """Return whether the current replicas in `done` together have every acknowledged write of their region."""
         quorums, lost = self._local.table.quorums, self._local.live.lost
         return all(
             len(move.present & done) >= sources_needed(quorums(move.partition, replicas=len(move.present)))

@@ -1,16 +1,17 @@
-"""Mark nodes that were away for longer than `max-downtime`, so that they are rebuilt when they return. Pure.
+"""Mark nodes that were down for longer than `max-downtime`, so that they are rebuilt when they return. Pure.
 
-Such a node may hold values whose tombstones were deleted everywhere else. Merging its data would bring them back.
+Such a node may hold values whose tombstones were purged everywhere else. Merging its data would bring them back.
 
-Rule 1: a node only counts the absence of others while it reaches more than half of those that choose the ring, and
-while no node that it reaches can reach them either. So nobody is marked because the whole cluster slept, because a
-minority was cut off, or because one link is broken.
-Rule 2: only the node with the lowest id of a majority marks, also when an operator asks another one. If two nodes
-decided at the same time, each could mark the other one that has acknowledged the same writes.
-Rule 3: a small file keeps the counts, and when this node was last with the majority. A node that starts after a long
-time first asks whether it was marked (see `rebuild`).
-Rule 4: a region that is cut off goes on taking writes. So a member is not absent while most of its region is, unless it
-was told to leave. For rule 3, a node that is with most of its own region is with the majority.
+Rule 1: a node counts the downtime of a member only while it reaches a majority of the ring's voters, and while no node
+that it reaches can reach that member either. So no node is marked because the whole cluster was suspended, because a
+minority was partitioned off, or because one link is broken.
+Rule 2: only the node with the lowest id in the majority sets marks, even if an operator asks another node. If two nodes
+decided at the same time, they could mark two replicas that are the only ones to have some acknowledged writes.
+Rule 3: a small file keeps the counts, and when this node last reached a majority. A node that starts after a long time
+first asks whether it was marked (see `rebuild`).
+Rule 4: a region that is partitioned off continues to accept writes. So a member's downtime does not count while most of
+its region is unreachable, unless it was told to leave. For rule 3, reaching most of one's own region counts as reaching
+a majority.
 Rule 5: after `min-downtime`, a member is marked as soon as `early_marks` finds that worthwhile and safe.
 """
 
@@ -35,21 +36,21 @@ from respkv.transport.steps import RpcRequest, Steps
 SEEN_FILE = "seen"
 LOOK_S = 1.0
 STEP_MAX_S = 5.0
-"""The longest time that one look adds. A process that was stopped has not watched the others meanwhile."""
+"""The most downtime that one check adds. A process that was suspended has not observed the others meanwhile."""
 SAVE_S = 60.0
 LOST_S = 60.0
 DISPLACED_S = 10.0
-"""How long a member that was told to leave has to be away before it is lost, and how long if another one has its
-address. Until then it may just be restarting, perhaps at another address."""
+"""A member that was told to leave counts as lost after it was down for `LOST_S`, or for `DISPLACED_S` if another node
+has its address. Until then it may just be restarting, perhaps at another address."""
 
 
 class LastContacts(msgspec.Struct, array_like=True):
-    """The content of the small file."""
+    """The content of `SEEN_FILE`."""
 
     wall_ms: int
-    """When this node was last with the majority."""
+    """When this node last reached a majority."""
     away_s: dict[str, float]
-    """How long other nodes have been away."""
+    """How long each unreachable member has been down."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -68,7 +69,7 @@ MARK: Final = RpcMethod("mark", argument=RAW, answer=Codec(encode=bytes, decode=
 
 
 class Downtime:
-    """Counts how long members are away, and marks them."""
+    """Counts how long members are down, and marks them for a rebuild."""
 
     def __init__(
         self, local: LocalNode, *, rebuild: Rebuild, early_marks: EarlyMarks, save_file: Callable[[str, bytes], None]
@@ -83,7 +84,7 @@ class Downtime:
         self._is_marking = False
 
     def restore(self, content: bytes) -> None:
-        """Load the small file of the last process, which may be empty or damaged."""
+        """Load the content of `SEEN_FILE` at startup. It may be empty or damaged."""
         try:
             seen = _decode(content)
         except PeerProtocolError:
@@ -157,7 +158,7 @@ class Downtime:
             self._local.operations.start(self._mark_early(), on_done=self._marked)
 
     def _have_been_away(self, *, share: float) -> bool:
-        """Return whether members are awaited, and all of them have been away for some part of `min-downtime`."""
+        """Return whether unmarked members are down, and all for longer than the fraction `share` of `min-downtime`."""
         seconds = [self._away_s.get(member, 0.0) for member in self._early_marks.awaited()]
         return bool(seconds) and min(seconds) > share * self._local.cluster.settings.min_downtime
 
@@ -174,7 +175,7 @@ class Downtime:
         self._is_marking = False
 
     def mark(self, member: NodeId) -> Steps:
-        """Ask the node that decides to mark a member, for an operator.
+        """Handle an operator's request to mark a member, by passing it to the live node with the lowest id.
 
         Raises ClientError if this node does not see a majority.
         """
@@ -204,7 +205,7 @@ class Downtime:
         elif min(self._local.live.usable()) != self._local.me or not self._local.live.has_majority():
             reason = "nodes do not agree on which of them are up"
         elif member in self._local.live.usable() and (late := self._local.live.hints_outstanding().keys() - {member}):
-            # The node may hold these hints, or the only other copy of what they are about.
+            # The member may hold these hints, or the only other copy of the hinted writes.
             reason = f"hints for {min(late)[:8]} are not delivered yet"
         else:
             reason = self._rebuild.objection(member)

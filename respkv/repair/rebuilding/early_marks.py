@@ -1,14 +1,15 @@
 """Decide whether to mark an absent member for a rebuild before `max-downtime`, because dead keys pile up. Pure.
 
-No tombstone is reaped while a member is away, unless it is marked. A marked node sets aside its data when it returns,
-and copies it from the others. That is cheaper once the tombstones take more room than this copy. But it must not lose
-a write that only the absent node has. So a member is marked early only if all of these hold:
+No tombstone is purged while a member is down, unless it is marked. A marked node sets aside its data when it returns,
+and copies it from the others. That is cheaper once the tombstones take more room than this copy. But it must not lose a
+write that only the absent node has. So a member is marked early only if all of these hold:
 
-Rule 1: in each region, fewer members are away than the lowest W of any member there (see `lowest_quorums`). Marked ones
-count as away. Otherwise the absent nodes may have acknowledged writes among themselves, as fallbacks or as replicas.
+Rule 1: in each region, fewer members are down than the lowest W of any member there (see `lowest_quorums`). Marked
+members count as down. Otherwise the absent nodes may have acknowledged writes among themselves, as fallbacks or as
+replicas.
 Rule 2: since the last contact with an absent node, all hints for live members were delivered, and then all live
 replicas were compared. So if another disk fails, no write is lost that the marked node could have brought back.
-Rule 3: reaping can go on afterwards: all absent members qualify for a mark, and no partitions move.
+Rule 3: purging can continue afterwards: all absent members qualify for a mark, and no partitions move.
 Rule 4: all members run a release that publishes its W, and hands over its `lone_writes`.
 """
 
@@ -41,7 +42,7 @@ class Absence(msgspec.Struct, array_like=True):
 
 
 class Readiness(msgspec.Struct, array_like=True):
-    """The member's answer."""
+    """A member's answer to `Absence`."""
 
     actor: bytes
     returns_count: int
@@ -53,7 +54,7 @@ COMPARE_WITHOUT: Final = RpcMethod("compare-without", argument=packed(Absence), 
 
 
 class EarlyMarks:
-    """Decides on early marks, and answers the node that does so when it asks for comparisons."""
+    """Decides whether down members may be marked early, and compares replicas when the deciding node asks."""
 
     def __init__(
         self,
@@ -73,10 +74,11 @@ class EarlyMarks:
         self._round = 0
         """A hash of the last answers to `prepare`. It changes when a node returns, so that comparisons start again."""
         self._asked: tuple[int, float] | None = None
-        """The round that this node was last asked for, and since when it compares for it."""
+        """The round that this node was last asked about, and the time after which its comparisons count for that
+        round."""
 
     def awaited(self) -> list[NodeId]:
-        """Return the members that are away and not marked."""
+        """Return the members that are down and not marked."""
         cluster = self._local.cluster
         return sorted(cluster.members - self._local.live.usable() - marked_nodes(cluster.config))
 

@@ -1,12 +1,13 @@
-"""Hand over what only this node may have, before it sets aside its data. Pure.
+"""Hand over the writes that only this node may have, before it sets aside its data for a rebuild. Pure.
 
-A node is not marked if its W allows that it has the only copy of an acknowledged write. But the others cannot know of a
-W that was lowered on this node after it was cut off, by CONFIG SET or by a connection.
+A node is not marked if, given its W, it may have the only copy of an acknowledged write. But the others cannot know of
+a W that was lowered on this node during a network partition, by CONFIG SET or by a connection.
 
-Rule 1: only records that were written since then are sent. Older ones may have been deleted, and their tombstones
-reaped. For the same reason a record of the first seconds needs a hint: the others may have had it.
-Rule 2: the data is set aside only when all live replicas have these records in their logs, and at least one. These
-are the replicas of this region, or those of the other regions if it has no other one.
+Rule 1: only records that were written after W was lowered are sent. Older ones may have been deleted, and their
+tombstones purged. For the same reason, a record from the first seconds is sent only if it has a hint: without one, the
+others may have received it.
+Rule 2: the data is set aside only when all live replicas, and at least one, have logged these records. The replicas of
+other regions are used only if this region has no other replica.
 Rule 3: a node with an outdated directory does not know which of its records the others lack. It sends all of them, and
 the replicas drop those that may have been deleted (see `coordinator.old_copies`).
 """
@@ -33,7 +34,7 @@ RETRY_S: Final = 1.0
 
 
 class LoneWrites:
-    """Sends the records once."""
+    """Sends the other replicas the records that only this node may have, once."""
 
     def __init__(self, local: LocalNode, quorums: LowestQuorums) -> None:
         self._local = local
@@ -50,7 +51,10 @@ class LoneWrites:
         return not self._quorums.unheard_since and self._quorums.file.is_saved
 
     def is_all_handed_over(self, takers: Callable[[int], list[NodeId]]) -> bool:
-        """Return whether rule 3 is done. If not, begin to send the records of each partition to its `takers`."""
+        """Return whether all records of an outdated directory were sent. If not, begin to send them.
+
+        `takers` returns the nodes that receive the records of a partition.
+        """
         if not self._has_sent_all and not self._is_running:
             self._is_running = True
             self._local.operations.start(self._hand_over_all(takers), on_done=self._ended)
@@ -70,7 +74,7 @@ class LoneWrites:
             near = set(local.table.primaries(partition)) - {local.me}
             return sorted(local.live.usable().intersection(near or local.far_replicas(partition)))
 
-        # Writes that have begun may still become hints.
+        # Wait for the writes in flight, which may still become hints.
         yield Pause(local.turn.now + local.coordinator.request_timeout_s)
         for partition in local.cluster.ring.partitions:
             if not local.table.routes[partition].is_linearizable:
@@ -86,7 +90,8 @@ class LoneWrites:
         text = "the other replicas may lack some of this node's old records, so it offers them all of these first"
         local.turn.events.append(("notice", text))
         for partition in local.cluster.ring.partitions:
-            # Copies that it kept as a fallback do not wait for their replicas, which may wait for this node.
+            # Skip the copies that this node kept as a fallback if no replica can take them. Those replicas may be
+            # waiting for this node.
             if local.replica.holds[partition] or takers(partition):
                 yield from self._send_partition(partition, is_wanted=lambda _key, _record: True, takers=takers)
         self._has_sent_all = True
@@ -95,7 +100,10 @@ class LoneWrites:
     def _send_partition(
         self, partition: int, *, is_wanted: Callable[[bytes, bytes], bool], takers: Callable[[int], list[NodeId]]
     ) -> Generator[Step, Any, int]:
-        """Send some records of a partition, until all takers have them, and at least one. Returns their number."""
+        """Send the wanted records of a partition, and return their number.
+
+        Retries until there is at least one taker, and all takers have the records.
+        """
         local, count = self._local, 0
         next_hash: int | None = 0
         while next_hash is not None:
@@ -111,7 +119,7 @@ class LoneWrites:
     def _send_to_all(self, nodes: list[NodeId], rows: Rows) -> Generator[Step, Any, bool]:
         try:
             for node in nodes:
-                # A record that fits no frame stays in the directory that is set aside, and the log names it.
+                # A record that is too long for a frame stays in the directory that is set aside, and the log names it.
                 yield from give_records(self._local, node, rows, self._backoff)
         except (RpcFailedError, PeerProtocolError):
             return False

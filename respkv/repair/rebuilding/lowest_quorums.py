@@ -1,12 +1,12 @@
 """Keep track of the lowest W with which each member may have acknowledged writes that other replicas lack. Pure.
 
 The present `write-quorum` does not tell that. A connection may have chosen its own, the directive may have been lower
-before, and a node that is away goes on with the one that it knows.
+before, and an unreachable node continues with the last value that it knows.
 
 Rule 1: each node publishes the lowest W that is in force on it, for any database or connection.
 Rule 2: it also publishes the lowest W that it has seen in its region. This number rises only when that W has been out
 of use for `min-downtime`, and this node has been compared with all other replicas since then.
-Rule 3: a small file keeps the numbers of all members, because one that is away cannot publish them again. Nodes of
+Rule 3: a small file keeps the numbers of all members, because a member that is down cannot publish them again. Nodes of
 earlier releases publish none.
 Rule 4: the file also says since when this node uses a W that the others may not have heard of (see `lone_writes`).
 """
@@ -38,11 +38,11 @@ HEARD_AFTER_INTERVALS: Final = 100
 
 
 class LowestQuorumsFile(msgspec.Struct, array_like=True):
-    """The content of the small file."""
+    """The content of `LOWEST_QUORUMS_FILE`."""
 
     lowest: dict[str, int]
     unheard_since: int
-    """A stamp of this node's clock, or 0."""
+    """The saved value of `LowestQuorums.unheard_since`: a stamp of this node's clock, or 0."""
 
 
 _encode: Final = msgspec.msgpack.Encoder(order="deterministic").encode
@@ -50,7 +50,7 @@ _decode: Final = codec.decoder(LowestQuorumsFile)
 
 
 def unheard_since_in(content: bytes) -> int:
-    """Return `LowestQuorums.unheard_since` of the last process, given the small file."""
+    """Return the `unheard_since` that the previous process saved, given the content of the file."""
     try:
         return _decode(content).unheard_since
     except PeerProtocolError:
@@ -58,7 +58,7 @@ def unheard_since_in(content: bytes) -> int:
 
 
 class LowestQuorums:
-    """Publishes this node's numbers, and remembers those of the other members."""
+    """Publishes the lowest W that this node uses and has seen, and remembers what the other members publish."""
 
     def __init__(
         self,
@@ -78,22 +78,23 @@ class LowestQuorums:
         """The lowest W of any database, or 0 while this node belongs to no cluster."""
         self._in_force = 0
         self._told_until = 0.0
-        """Until then `_in_force` does not rise, so that the others also learn the W of a short-lived connection."""
+        """`_in_force` does not rise before this time, so that the others also learn the W of a short-lived
+        connection."""
         self._lowest: dict[NodeId, int] = {}
-        """The number of rule 2 for each member that has published one."""
+        """For each member that has published it: the lowest W that the member has seen in its region (rule 2)."""
         self._used_at = local.turn.now
         """When the lowest W that this node has seen was last in force on any member of its region."""
         self._alone_at = local.turn.now
         """When this node was last without a majority, or lowered its W."""
         self._majority_at = local.turn.now
-        """When this node was last with a majority."""
+        """When this node last reached a majority."""
         self._saved: bytes | None = None
         """The content of the small file, or None until `restore`. Nothing is saved before that."""
         self.unheard_since = 0
         """The stamp from which this node may have acknowledged writes with a lower W than the others know, or 0."""
 
     def restore(self, content: bytes) -> None:
-        """Load the small file of the last process, which may be empty or damaged."""
+        """Load the content of the file at startup. It may be empty or damaged."""
         self._saved = content
         with suppress(PeerProtocolError):
             kept = _decode(content)
@@ -108,7 +109,7 @@ class LowestQuorums:
         return HEARD_AFTER_INTERVALS * self._local.cluster.settings.gossip_interval / 1000
 
     def follow_config(self) -> None:
-        """Call this before a write is coordinated by a new ring or shared config."""
+        """Recompute the lowest configured W. Call this before any write uses a new ring or shared config."""
         cluster = self._local.cluster
         if cluster.is_founded:
             count = cluster.ring.regional(cluster.region).replica_count
@@ -176,7 +177,7 @@ class LowestQuorums:
         self._tell()
 
     def _listen(self) -> list[int]:
-        """Take in what the other members have published. Returns the W in force on each live one of this region."""
+        """Read what the other members have published. Returns the W in force on each live member of this region."""
         local, usable, found = self._local, self._local.live.usable(), []
         members = local.cluster.members
         self._lowest = {node: w for node, w in self._lowest.items() if node in members or node == local.me}

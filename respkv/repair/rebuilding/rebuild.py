@@ -1,27 +1,30 @@
-"""Copy all data from the other replicas to a node that lacks data, before it counts again. Pure.
+"""Copy all data from the other replicas to a node that lacks data, before it counts for quorums again. Pure.
 
-A node lacks data if its directory is new or was emptied, if its log was damaged, or if it is marked: it was away for
-too long (see `downtime`), or an operator asked for it. In a new cluster nobody has data, so its members are done as
+A node lacks data if its directory is new or was emptied, if its log was damaged, or if it is marked: it was down for
+too long (see `downtime`), or an operator asked for it. In a new cluster no node has data, so its members are done as
 soon as they have met.
 
 Rule 1: until the copy is complete, this node stores writes, but its acknowledgements and answers do not count.
-Rule 2: a marked node restarts, and the start sets aside its directory. A small file keeps the stamp of the mark, so
-that this happens once. When the copy is complete, the node removes its mark from the shared config.
+Rule 2: a marked node restarts, and *sets aside* its data at startup, so that it begins empty. A small file keeps the
+stamp of the mark, so that this happens once. When the copy is complete, the node removes its mark from the shared
+config.
 Rule 3: a damaged node marks itself if the other replicas have everything that was acknowledged, because its own records
-may be older than tombstones that were deleted everywhere. Otherwise it keeps them, and merges what the others have.
-Rule 4: the copy is complete when it is on the disk, because nobody checks it again.
-Rule 5: a node that was perhaps away for too long is held: it counts once it has the shared config of a majority, of
-the cluster or of its region. No tombstone is reaped without it before all of them know that it is marked.
+may be older than tombstones that were purged everywhere. Otherwise it keeps them, and merges what the others have.
+Rule 4: the copy is complete when it is on the disk, because it is never checked again.
+Rule 5: a node that may have been down for too long is *held*: it does not count until it has the same shared config as
+a majority of the cluster or of its region. No tombstone is purged without that node before all of them know that it is
+marked.
 Rule 6: a copied directory may lack promises and proposals, so it counts as damaged on a replica of a linearizable
 database. The ring in the copy may be old too, so this applies to each ring until all members have the same one.
 Rule 7: only the replicas in a node's own region can show that it may be marked. The others may lack its last writes.
 Rule 8: if the other replicas were compared before the mark, each acknowledged write is on W of them, and not on W - 1.
-So one source fewer is enough, and a second node that is away does not keep this one from counting.
-Rule 9: an outdated directory is a copy that the original has gone beyond (see `node.membership.positions`). It counts
-as damaged. If rule 3 does not let it mark itself, it first gives the other replicas what cannot have been deleted. Only
-if some partition has no complete replica does it keep its records and merge, and then deleted keys can return.
-Rule 10: after a restart, the copy goes on with the partitions that it had not finished, unless the directory is damaged
-or a copy. Hidden records are always read again.
+So one source fewer is enough, and a second node that is down does not keep this one from counting.
+Rule 9: a directory is *outdated* if it is a copy, and the original has written or voted since (see
+`node.membership.positions`). It counts as damaged. If rule 3 does not let the node mark itself, it first sends the
+other replicas the records that cannot have been deleted. It keeps its records and merges only if some partition has no
+complete replica, and then deleted keys can return.
+Rule 10: after a restart, the rebuild continues with the partitions that it had not finished, unless the directory is
+damaged or a copy. The hidden records of Paxos are always read again.
 """
 
 from __future__ import annotations
@@ -45,12 +48,13 @@ REBUILT_FILE = "rebuilt-partitions"
 REPORT_S = 2.0
 LOOK_S = 0.1
 SETTLE_S = 0.5
-"""How often rule 9 is applied. That looks at every partition, and must leave time for handing over the records."""
+"""How often a node with an outdated directory checks what to do with its records. The check visits every partition, and
+must leave time for handing over the records."""
 DAMAGE_PATIENCE_S = 3.0
 
 
 class Rebuild:
-    """Copies what this node lacks, and decides whether it counts."""
+    """Copies what this node lacks, and decides whether its answers count for quorums."""
 
     def __init__(
         self,
@@ -73,26 +77,28 @@ class Rebuild:
         self._lone_writes = lone_writes
         self._save_file = save_file
         self._is_copy = False
-        """Whether the directory is a copy that rule 6 still applies to."""
+        """Whether the directory is a copy that may lack Paxos promises and proposals. If so, this node is rebuilt as
+        soon as it shares a linearizable database with other replicas (rule 6)."""
         self._is_outdated = False
-        """Whether the directory is outdated, and rule 9 has not decided yet what becomes of its records."""
+        """Whether the directory is an outdated copy, and it is still undecided whether its records are kept (rule
+        9)."""
         self._awaited: set[NodeId] = set()
-        """The replicas that rule 9 waits for, as far as the log has named them."""
+        """The down replicas that an outdated node waits for, and that it has already named in the log."""
         self._transfer: PartitionTransfer | None = None
         self.finished = FinishedPartitions(REBUILT_FILE, turn=local.turn, save_file=save_file)
         self._epoch = 0
-        """The epoch of the ring for which it copies."""
+        """The epoch of the ring for which `_transfer` copies."""
         self._is_restarting = self._is_finishing = False
         self._look_at = 0.0
         self._waiting_since: float | None = None
-        """Since when the other replicas that a decision of rule 3 or 9 needs are up."""
+        """Since when enough other replicas have been up to decide what happens to a damaged or outdated directory."""
         self.needed = False
         self.is_damaged = False
-        """Whether this node may have old records from before a damage."""
+        """Whether the directory was damaged or is a copy, and may still have old records."""
         self.is_held = False
         """Whether this node waits to hear if it is marked."""
         self.set_aside = 0
-        """The stamp of the last mark because of which data was set aside."""
+        """The stamp of the last mark for which this node has set aside its data."""
 
     @property
     def lacks_data(self) -> bool:
@@ -113,7 +119,7 @@ class Rebuild:
         return mark_of(self._local.cluster.config, self._local.me)
 
     def begin(self, reason: str, *, is_damaged: bool = False) -> None:
-        """Begin to rebuild. This node does not count until it is complete."""
+        """Begin a rebuild. This node does not count for quorums until the rebuild is complete."""
         self.needed = True
         self.is_damaged = is_damaged
         self._waiting_since = None
@@ -124,7 +130,7 @@ class Rebuild:
         )
 
     def hold(self, reason: str) -> None:
-        """Do not count until it is known whether this node is marked."""
+        """Stop counting for quorums until it is known whether this node is marked."""
         self.is_held = True
         self._on_change()
         text = f"this node does not count until it has heard from a majority whether it must be rebuilt: {reason}"
@@ -138,7 +144,7 @@ class Rebuild:
         self.follow_ring()
 
     def note_outdated(self, evidence: str) -> None:
-        """Note that the directory is outdated (rule 9). With `accept-data-loss`, it is used as it is."""
+        """Start a rebuild because the directory is an outdated copy. With `accept-data-loss`, use it as it is."""
         local, reason = self._local, f"its directory is an old copy or snapshot, and {evidence}"
         if local.cluster.settings.accept_data_loss:
             self.note_copy(is_accepted=True)
@@ -151,7 +157,10 @@ class Rebuild:
         self.begin(reason, is_damaged=True)
 
     def follow_ring(self) -> None:
-        """Apply rule 6, before this node answers anything by a new ring."""
+        """Start a rebuild if the directory is a copy and this node shares a linearizable database (rule 6).
+
+        Call this before the node answers any request under a new ring.
+        """
         if self._is_copy and not self.is_damaged and self._shares_linearizable():
             self.begin("its directory is a copy, and it is a replica of a linearizable database", is_damaged=True)
 
@@ -193,7 +202,7 @@ class Rebuild:
         return self._look_at if self.lacks_data or self._is_copy or self._mark() else math.inf
 
     def _set_aside(self) -> None:
-        """Restart once the mark is on the disk. Until then nobody may use the data of this node."""
+        """Restart once the mark is on disk. Until then, no request may use the data of this node."""
         if not self.lacks_data:
             self.is_held = True
             self._on_change()
@@ -205,7 +214,7 @@ class Rebuild:
             self._restart()
 
     def _judge(self) -> None:
-        """End the hold if a majority has the shared config of this node, which has no mark for it."""
+        """End the hold once a majority has the same shared config as this node, in which it is not marked."""
         assert self._mark() <= self.set_aside  # Rule 2: only a restart ends the hold of a marked node.
         local, name = self._local, published.CONFIG_HASH
         agrees_with_region = local.is_with_its_region() and self._all_agree(name)
@@ -224,7 +233,7 @@ class Rebuild:
     def _marks_itself(self) -> bool:
         """Return whether the other live replicas have all acknowledged writes.
 
-        If they do for a while, mark this node.
+        Once that has been true for a while, mark this node.
         """
         is_dispensable = not self.objection(self._local.me, among=self._local.live.usable())
         if self._has_lasted(is_met=is_dispensable):
@@ -242,7 +251,10 @@ class Rebuild:
         return now - self._waiting_since >= max(DAMAGE_PATIENCE_S, 5 * interval_s)
 
     def _settle_outdated(self) -> None:
-        """Apply rule 9, once the other replicas are up. The copy that follows would have to wait for them anyway."""
+        """Decide whether an outdated node marks itself, first hands over its records, or keeps them (rule 9).
+
+        This waits until the other replicas are up. The rebuild that follows would have to wait for them anyway.
+        """
         local, usable = self._local, self._local.live.usable()
         self._look_at = local.turn.now + SETTLE_S
         # One partition stands for all that have the same replicas.
@@ -268,7 +280,7 @@ class Rebuild:
         self._awaited = down
 
     def _other_replicas(self, partition: int) -> list[NodeId]:
-        """Return those of this region, or of the other regions if this one has no other complete replica."""
+        """Return the other replicas in this region. If none is complete, add the replicas in other regions."""
         local = self._local
         near = [node for node in local.table.primaries(partition) if node != local.me and node not in local.live.lost]
         if not all(map(local.live.lacks_data, near)):
@@ -276,7 +288,7 @@ class Rebuild:
         return near + [node for node in local.far_replicas(partition) if node not in local.live.lost]
 
     def _takers(self, partition: int) -> list[NodeId]:
-        """Return the complete replicas that can judge outdated records. Releases up to 0.6.0 would take all of them."""
+        """Return the live, complete replicas that can filter outdated records. Releases up to 0.6.0 cannot."""
         live, published_by = self._local.live, self._local.membership.application_value
         return [
             node
@@ -368,7 +380,11 @@ class Rebuild:
         self._is_finishing = False
 
     def _sources_needed(self, partition: int) -> int:
-        """The leader of a linearizable database may still count an answer that this node has forgotten, so read all."""
+        """Return from how many replicas a partition must be read.
+
+        In a linearizable database that is all of them, because the leader may still count an answer that this node has
+        forgotten.
+        """
         table = self._local.table
         quorums = table.quorums(partition)
         if table.routes[partition].is_linearizable:
