@@ -29,7 +29,7 @@ NUMBER_AT: Final = 8
 PREFIX_BYTES: Final = 9
 _LINEARIZABLE: Final = 0x10
 HIDDEN: Final = 0x20
-"""These two are added to the number of a database, or of a group."""
+"""`_LINEARIZABLE` or `HIDDEN` is added to the number of a database or a group, to form the last byte of a prefix."""
 _TOGETHER_END: Final = HIDDEN + DATABASES
 SHARDED_NUMBER: Final = HIDDEN + GROUPS
 ESCAPED: Final = 0xFF

@@ -224,7 +224,7 @@ class Features(ABC):
 
 
 class FixedFeatures(Features):
-    """Those of one format. They do not change, so a thread may use them."""
+    """The features of one format. They do not change, so a thread may use them."""
 
     def __init__(self, in_use: int) -> None:
         self._in_use = in_use

@@ -43,7 +43,7 @@ GROWTH_MAX = 8
 
 
 def rows_below(rows: Rows, end: int | None) -> Rows:
-    """Return those of some sorted rows whose keys have a hash below `end`, or all if that is None."""
+    """Return the rows whose keys hash below `end`, or all rows if it is None. `rows` are sorted by hash."""
     return rows if end is None else rows[: bisect_left(rows, end, key=lambda row: xxh64_intdigest(row[0]))]
 
 

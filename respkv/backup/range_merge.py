@@ -30,7 +30,7 @@ class Copy(NamedTuple):
     """A copy of a collection whose cells are read when they are needed."""
 
     head: Collection
-    """Its context and its expiry, without elements."""
+    """The causal context and the expiry of the collection, without its elements."""
     tracks: dict[int, Cells]
     """The cells by the code of their type. The negated code has the removals that the copy remembers for that type
     (`Collection.gone`): each cell is the versions of one name, concatenated."""

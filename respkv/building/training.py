@@ -71,7 +71,7 @@ SHARDED_LOADS = (
     "SET a value | SET b value | SET c value | GET d",
     "GET a; GET b; INCR c#; SET l# a NX PX 900; MGET a b; MULTI; INCR {m}a; INCR {m}b; EXEC",
 )
-"""The same for a database 0 that is linearizable."""
+"""The loads for a database 0 that is linearizable, in the same notation."""
 ROUNDS = 18
 SEEDS = (
     (Feature.SPREAD, Feature.REGIONS),

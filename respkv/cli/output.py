@@ -67,7 +67,7 @@ def addressed(text: str, address: Address) -> str:
 
 
 def addressed_parts(parts: Iterable[RenderableType], address: Address) -> list[RenderableType]:
-    """Do the same for the sentences among some parts."""
+    """Add the options for `address` to the commands that the text parts suggest (see `addressed`)."""
     return [
         Text(addressed(each.plain, address), style=each.style) if isinstance(each, Text) else each for each in parts
     ]

@@ -75,7 +75,7 @@ class RedisNode:
         return int(self.address.options.get("db", 0))
 
     def in_database(self, number: int) -> RedisNode:
-        """Return the same server with another database selected."""
+        """Return a client for this server with another database selected."""
         if number == self.database:
             return self
         return RedisNode(replace(self.address, options={**self.address.options, "db": number}))

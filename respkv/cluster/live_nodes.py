@@ -34,7 +34,7 @@ class LiveNodes:
         return self._membership.up()
 
     def near(self) -> frozenset[NodeId]:
-        """Return those of them that are in the region of this node."""
+        """Return the nodes of this node's region that take requests now, including this one."""
         cluster, usable = self._cluster, self._membership.up()
         if not cluster.ring.has_regions:
             return usable

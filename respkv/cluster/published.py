@@ -84,7 +84,7 @@ POSITION = "position"
 OUTDATED = "outdated"
 """1 while it has the data of an earlier state of its directory. Missing as long as it never had."""
 RELEASE = "release"
-"""Its version of respkv."""
+"""The node's version of respkv."""
 FORMAT = "format"
 """The newest format that it reads. Release 0.1.0 publishes neither this nor its version, and lacks the RPCs "list"
 and "census"."""
@@ -289,9 +289,9 @@ def names(text: object, node: NodeId) -> bool:
 
 
 def reached_by(others: Iterable[NodeId], nodes: Iterable[NodeId], *, membership: Membership) -> set[NodeId]:
-    """Return those of these nodes that any of the others can reach.
+    """Return the members of `nodes` that at least one of `others` can reach, according to gossip.
 
-    A node that has published nothing yet cannot say so.
+    A node in `others` that has published nothing yet is ignored.
     """
     told = [membership.application_value(other, AWAY) for other in others]
     away_for = [text.split(",") for text in told if isinstance(text, str)]

@@ -56,7 +56,7 @@ class Votes(msgspec.Struct, frozen=True, array_like=True):
 
     disk: str
     epoch: int = 0
-    """That of the present ring, plus 1."""
+    """The epoch that these votes are for: the epoch of the current ring, plus 1."""
     promised: Ballot = NO_BALLOT
     accepted: Ballot = NO_BALLOT
     ring: bytes = b""

@@ -80,9 +80,9 @@ KNOWN_COMMANDS: Final = FORMAT_3_COMMANDS | frozenset(_FURTHER.split()) | frozen
 AFTER_FORMAT_6: Final = frozenset({"json.debug|help", "json.debug|memory", "respkv|moment", "respkv|piece"})
 """The known commands about which nodes of format 6 refuse a rule."""
 AFTER_FORMAT_7: Final = frozenset({"respkv|hot", "respkv|large", "respkv|late"})
-"""The same for nodes of format 7 and earlier."""
+"""The known commands about which nodes of format 7 and earlier refuse a rule."""
 KNOWN_CONTAINERS: Final = frozenset(name.partition("|")[0] for name in KNOWN_COMMANDS if "|" in name)
-"""Those that have subcommands."""
+"""The known commands that have subcommands."""
 FURTHER_CATEGORIES: Final = ("array", "json", "search", "timeseries", "bloom", "cuckoo", "cms", "topk", "tdigest")
 """The ACL categories of Redis 8 and its modules that format 3 lacks."""
 _OF_MODULE: Final = re.compile(r"(_ft|search|ts|timeseries|cf|cms|topk|tdigest)\.[a-z0-9_.]{1,40}")

@@ -50,7 +50,7 @@ class Directive(Generic[T]):
     protected: bool = False
     """An invalid argument for which Redis has a separate error text."""
     sensitive: bool = False
-    """Its value must not appear in a log or in SLOWLOG."""
+    """Whether the value must be kept out of the log and of SLOWLOG."""
     hidden: bool = False
     """CONFIG GET does not show its value."""
     check: Callable[[str], str] = lambda _text: ""
@@ -400,7 +400,7 @@ class PerDatabase(Generic[T]):
     """Declares `dbN-NAME` for each database, with the arguments of another kind of directive."""
 
     def __init__(self, kind: Directive[T], *, is_shared: bool = True) -> None:
-        """One that is not shared is kept in the ring."""
+        """Declare one directive for each database. Without `is_shared`, the values are kept in the ring."""
         self.kind = kind
         self.each = tuple(
             DatabaseDirective("", is_shared=is_shared, kind=kind, database=each) for each in range(DATABASES)

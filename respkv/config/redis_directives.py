@@ -35,7 +35,7 @@ WORKING = (
     "tls-key-file-pass", "tls-port", "tls-prefer-server-ciphers", "tls-protocols", "tls-replication",
     "tracking-table-max-keys", "unixsocket", "unixsocketgroup", "unixsocketperm",
 )
-"""These are declared in `directives`."""
+"""The directives of Redis that work in respkv. They are declared in `directives`."""
 # fmt: on
 
 WITHOUT_EFFECT = {
@@ -43,7 +43,8 @@ WITHOUT_EFFECT = {
     "appendonly": "the log stays on",
     "cluster-node-timeout": "gossip-interval and phi-threshold decide when a node is down",
 }
-"""These are declared in `directives` too, because conf/respkv.conf explains them. Their value changes nothing."""
+"""Directives whose values change nothing. They are still declared in `directives`, because conf/respkv.conf explains
+them."""
 
 
 def _count(default: str, *, minimum: int = 0, alias: str = "") -> Integer:

@@ -125,7 +125,7 @@ class Settings(SupersededValues, AllGroups):  # The groups tell the type checker
         return {kind: port for kind, port in ports.items() if port.number}
 
     def announced_mode_ports(self) -> dict[str, Port]:
-        """Return the same ports as clients reach them."""
+        """Return the ports of `mode_ports`, with the numbers that are announced to clients."""
         announced = {
             STANDALONE: self.cluster_announce_standalone_port,
             SENTINEL: self.cluster_announce_sentinel_port,

@@ -21,7 +21,7 @@ class Verdict(enum.IntEnum):
     OTHER_LEADER = 2
     OTHER_RING = 3
     UNABLE = 4
-    """It is no replica, lacks data or disk space, or must not merge what the caller holds."""
+    """The node is not a replica, lacks data or disk space, or must not merge what the caller holds."""
 
 
 class Question(msgspec.Struct, array_like=True):

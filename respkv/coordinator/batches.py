@@ -173,7 +173,7 @@ class WriteBatch(Parcel):
         self.turn = 0
         """The number of the turn in which it was sent."""
         self.stamp = 0
-        """Of the last record, for RESPKV LAST."""
+        """The stamp of the last record, for RESPKV LAST."""
         self.count = 0
         """What `counted_keys` returned when it was sent."""
         self.diverted: dict[NodeId, FallbackSet] = {}

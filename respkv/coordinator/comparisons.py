@@ -23,9 +23,10 @@ class Inequality:
         self.ahead: set[NodeId] = set()
         """Nodes that have seen writes that this one has not."""
         self.diverged: set[NodeId] = set()
-        """Those of them that also lack writes."""
+        """The nodes in `ahead` that also lack writes."""
         self.dispensable: set[NodeId] = set()
-        """Those of them that are not alone with any acknowledged write: this node has all that a read quorum has."""
+        """The nodes in `ahead` that do not have the only copy of any acknowledged write: this node has all that a read
+        quorum has."""
         self.spare_count = 0
         """How many more replicas have answered than such a read quorum needs."""
         self.behind: set[NodeId] = set()

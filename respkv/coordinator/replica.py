@@ -326,7 +326,7 @@ class Replica:
         self.take(self.held_among(pairs))
 
     def held_among(self, pairs: list[bytes]) -> list[bytes]:
-        """Return those of [key, record, ...] whose partitions this node still holds."""
+        """Filter [key, record, ...] down to the partitions that this node still holds."""
         held: list[bytes] = []
         for place in range(0, len(pairs), 2):
             if self.holds[self._store.partition(pairs[place])]:

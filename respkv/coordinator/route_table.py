@@ -133,7 +133,7 @@ class RouteTable:
         write_regions: str = "1",
         former: RouteTable | None = None,
     ) -> None:
-        """Of the former table, this one keeps what is still right."""
+        """Compute the routes. What is still valid in the `former` table is reused."""
         self.whole, self.region = whole, view.region or whole.regions[0]
         ring = whole.regional(self.region)
         self.ring = ring
@@ -143,7 +143,7 @@ class RouteTable:
         self._rule = quorums
         self._replica_count = ring.replica_count
         self.cluster_quorums = quorums(self._replica_count, None)._replace(regions=self._write_regions)
-        """Those of databases that have none of their own. They are for reports; decisions use `quorums`."""
+        """The quorums of databases that set none of their own. They are for reports; decisions use `quorums`."""
         self.suspects = view.suspects
         self.sloppy = view.sloppy
         self.usable = view.usable - view.rebuilding

@@ -37,7 +37,7 @@ _OF_VECTORS: Final = {
     b"ef_runtime": b"EF_RUNTIME",
 }
 _WITH_VALUES: Final = (b"WEIGHT", b"SEPARATOR", b"PHONETIC", b"M")
-"""The other words in upper case are flags."""
+"""The options of a field that take a value. All other words in upper case are flags."""
 _SWITCHES: Final = (b"0", b"1", 0, 1)
 _VALKEY_NAMES: Final = {
     b"NO_STEM": b"NOSTEM",

@@ -56,7 +56,7 @@ class Masters:
         lines = _lines_of(first) if self._claims else []
         self._master_ids = _master_ids(lines)
         self.addresses = [first.address.at(line.host or first.address.host, line.port) for line in lines if line.port]
-        """Those of all nodes of a cluster, including replicas."""
+        """The addresses of all nodes of a cluster, including replicas."""
         self.knows_migrations = bool(lines) or not self._is_divided
 
     def is_current(self) -> bool:

@@ -98,7 +98,7 @@ class LongItem(NamedTuple):
     expiry: int
     kind: Kind[Any, Any]
     elements: Iterable[tuple[bytes, ...]]
-    """Those of `Kind.read_in_steps`. They can be read more than once."""
+    """The elements as `Kind.read_in_steps` yields them. They can be read more than once."""
     read_payload: Callable[[], bytes]
     lack: str = ""
     """What the elements lack of the value, or nothing."""
@@ -140,7 +140,7 @@ class KeyReader:
             yield from self.read_keys(found if slots is None else [key for key in found if key_slot(key) in slots])
 
     def read_keys(self, keys: list[bytes]) -> Iterator[list[AnyItem]]:
-        """Yield those of some keys that exist, in batches that fit into memory."""
+        """Read keys, and yield their items in batches that fit into memory. Missing keys are skipped."""
         sizes = dict(zip(keys, self._sizes.of(keys), strict=True))
         for key in [key for key, size in sizes.items() if size > self._batch_bytes]:
             try:

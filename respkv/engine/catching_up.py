@@ -41,7 +41,7 @@ PATIENCE_S: Final = 0.1
 FAR_BEHIND_S: Final = 5.0
 """If that was not enough, commands on the partition go to the deputy at once for so long."""
 DISPENSABLE_SHARE: Final = 4
-"""Commands wait for this part of `request-timeout` under rule 4."""
+"""Commands wait at most `request-timeout` divided by this for a replica that the read quorum does not need (rule 4)."""
 _RESERVING: Final = frozenset((RESERVE, MOVE, ISOLATE, INSIDE, RELEASE))
 _NOT_SENT: Final = "a replica did not send what it knows of a large collection; nothing was done"
 
@@ -92,7 +92,7 @@ class CatchingUp:
             self._local.operations.start(self._take(batch, ahead))
 
     def _in_order(self, batch: CommandBatch, nodes: set[NodeId]) -> list[NodeId]:
-        """Return those of some nodes that are replicas, first those that lack no hinted writes."""
+        """Return the replicas among `nodes`, beginning with the replicas that lack no hinted writes."""
         route = self._local.table.routes[batch.queues[0].partition]
         return [node for node in route.read_peers if node in nodes and node in route.primary_set]
 
@@ -119,7 +119,7 @@ class CatchingUp:
         return b""
 
     def _take_briefly(self, batch: CommandBatch, ahead: dict[bytes, Inequality]) -> Steps:
-        """Keep rule 4."""
+        """Pull from replicas that the read quorum does not need, but run the commands after a short wait (rule 4)."""
         until = self._turn.now + self._local.coordinator.request_timeout_s / DISPENSABLE_SHARE
         for key, found in ahead.items():
             for peer in sorted(found.ahead):

@@ -99,7 +99,7 @@ def _after_switch(feature: Feature, handler: Handler) -> Handler:
 
 
 def _checked(feature: Feature, run: Run) -> Run:
-    """The same for a command on its leader, in a script or in a transaction."""
+    """Wrap a command so that it checks `feature` when it runs on its leader, in a script or in a transaction."""
 
     @functools.wraps(run)
     def check_and_run(db: Keyspace, words: list[bytes]) -> bytes:

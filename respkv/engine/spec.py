@@ -155,7 +155,7 @@ class Command:
     access: Access | None = None
     """Without it, users need the right to read its keys."""
     events: KeyEvents | None = None
-    """Its keyspace events. None if it only runs other commands, which have their own."""
+    """The command's keyspace events. None if it only runs other commands, which have their own."""
     key_flags: str = ""
     """The flags of its key specifications, where Redis says more than follows from `access`. A comma separates those
     of the first key from those of all others."""

@@ -46,7 +46,10 @@ class Endings:
         """All writes that other regions made before this time, by their clocks, have arrived."""
 
     def may_raise_floor(self, collection: Collection, now_ms: int) -> bool:
-        """Return whether a collection has expired, and rule 2 lets it end by rule 1."""
+        """Return whether a collection has expired, and may be ended by raising its floor.
+
+        That is unsafe while earlier writes of another region may still arrive (rule 2).
+        """
         has_expiry = collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER
         return self.is_in_step and has_expiry and collection.expire_at_ms() <= now_ms
 

@@ -13,4 +13,4 @@ Message = tuple[int, bytes, bytes]
 """What a script or a transaction has published: the kind of channel, its name, and the text."""
 CALLED: Final = "called"
 USED: Final = "used"
-"""Its second item says how often a script has read and written each key (see `heat`)."""
+"""The kind of event whose second item says how often a script has read and written each key (see `heat`)."""

@@ -47,7 +47,7 @@ _NOTHING: Final = Collection(CausalContext())
 WHOLE: Final = b""
 """The name under which a patch has written a payload (rule 3)."""
 EDITS: Final = b"edits"
-"""The same for what `Kind.edits_between` has returned."""
+"""The name under which a patch stores the result of `Kind.edits_between`."""
 
 
 class Patch(msgspec.Struct, array_like=True):

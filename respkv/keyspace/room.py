@@ -48,7 +48,7 @@ class DatabaseLimits:
         self.pooled = 0
         """The databases that this node's `maxmemory` limits together."""
         self.pools: dict[str, int] = {}
-        """The same databases, by their policy."""
+        """The databases in `pooled`, by their eviction policy."""
         self.sample = Sample()
         self.is_active = False
         """Whether a database has a limit or its uses are counted, or a leader lacks room."""

@@ -22,7 +22,7 @@ PATIENCE_S: Final = 0.1
 """How long commands wait for a collection, if another replica could run them."""
 LOOK_S: Final = 0.25
 COMPARISON_S_MAX: Final = 60.0
-"""How long a node waits for the comparison of rule 2. Anti-entropy may be turned off."""
+"""How long a lagging node waits for anti-entropy before it leads again (rule 2). Anti-entropy may be turned off."""
 
 Sources = Mapping[bytes, set[NodeId]]
 """For each collection, the replicas that have parts of it which this node lacks."""

@@ -67,7 +67,8 @@ LOOK_S: Final = 0.25
 PAUSE_MIN_S, PAUSE_MAX_S = 0.02, 0.25
 """The shortest and the longest pause of a leader after a failed round."""
 OUTVOTED_S: Final = 0.3
-"""If replicas follow another leader for this long, their view is not merely lagging, and rule 5 applies."""
+"""If the replicas follow another leader for this long, their view is not merely lagging. This node then passes its
+commands to one of them (rule 5)."""
 WRITES_PER_PROPOSAL: Final = 2
 SYNCS_MAX: Final = 3
 """How often a batch fetches the collections that it lacks. No leader writes meanwhile, so one sync is enough unless
@@ -84,7 +85,10 @@ _TOO_LONG: Final = ClientError(
 
 
 class _Upkeep(Job):
-    """The empty command that an idle leader runs to take over, or for rule 3. It is never passed to another node."""
+    """The empty command that an idle leader runs to take over, or to get its last write into the stores (rule 3).
+
+    It is never passed to another node.
+    """
 
     def __init__(self, group: int) -> None:
         key = key_of_group(group)
@@ -485,7 +489,7 @@ class Leaderships:
         self._coordinator = local.coordinator
         self._shards = 0
         self._routed_here: list[_Leadership] = []
-        """Those whose commands come to this node, by the routes in `_table`. No other one needs upkeep."""
+        """The leaderships of the groups whose commands `_table` routes to this node. No other group needs upkeep."""
         self._table: RouteTable | None = None
         self.led_shards_count = 1
         """How many shards this node leads, but at least one."""

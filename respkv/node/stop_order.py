@@ -70,7 +70,10 @@ class StopOrder:
         return b""
 
     def _is_full_stop(self) -> bool:
-        """Apply rules 3 and 4. They use only published times, so that all nodes decide alike."""
+        """Return whether the operator is stopping the whole cluster (rules 3 and 4).
+
+        Only published times are used, so that all nodes decide alike.
+        """
         local, peers = self._local, self._peers()
         if not all(map(self._signalled_ms, peers)):
             return False
@@ -109,7 +112,10 @@ class StopOrder:
         return ""
 
     def _place(self, node: NodeId) -> tuple[bool, NodeId]:
-        """The order of rule 1. A node that refuses writes comes first, because the others wait for it."""
+        """Return the sort key for the order in which nodes stop.
+
+        A node that refuses writes comes first, because the others wait for it.
+        """
         return not self._refusal(node), node
 
     def _refusal(self, node: NodeId) -> str:

@@ -180,7 +180,7 @@ class Plan:
         self._full: dict[str, set[int]] = {node.zone: set() for node in nodes.values()}
         """The partitions of which each zone holds as many replicas as it may."""
         self._full_sites: dict[Site, set[int]] = {node.site: set() for node in nodes.values()}
-        """The same for each machine."""
+        """The partitions of which each machine holds as many replicas as it may."""
 
     def steps(self) -> Iterator[None]:
         """Move replicas until all nodes are within their bounds.
@@ -233,7 +233,7 @@ class Plan:
         self._look_at_machines(partition, replicas)
 
     def _dropped_before(self, partition: int, places: list[int]) -> list[int]:
-        """Return those of some nodes that have given up the previous partition, if this one should follow it."""
+        """Return the nodes in `places` that have given up the previous partition, if this one should follow it."""
         if not self._runs or partition % max(len(self._present) // SMALL_RING, 1) == 0:
             return []
         return [each for each in places if each in self._present[partition - 1] and each not in self._sets[-1]]
@@ -312,7 +312,7 @@ class Plan:
         return offers if self._zone_of.get(giver) == zone else offers - self._full[zone]
 
     def _best_spread(self, offers: set[int], giver: int, taker: int) -> set[int]:
-        """Return those of the offers that leave the fewest replicas together on a machine."""
+        """Return the offered partitions whose move leaves the fewest replicas together on a machine."""
         source, target = self._site_of.get(giver), self._site_of[taker]
         if not self._machine_limit or source == target:
             return offers

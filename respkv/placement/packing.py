@@ -15,7 +15,7 @@ from respkv.ids import NodeId
 NOBODY = 0xFFFF
 """Fills up the rows of small replica sets."""
 OPTIONAL_DEFAULTS = (formats.BASE, 0, 0, (), (), SHARDS_DEFAULT)
-"""Of the last fields of `PackedRing`. They are left out, so that earlier releases read it."""
+"""The defaults of the last fields of `PackedRing`. They are left out, so that earlier releases can read the ring."""
 
 
 class PackedMember(msgspec.Struct, frozen=True, array_like=True):

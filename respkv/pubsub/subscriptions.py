@@ -60,7 +60,7 @@ class Subscriber(Protocol):
 
     @property
     def is_watcher(self) -> bool:
-        """Whether rule 4 applies to it."""
+        """Whether the client is on a sentinel port, so that it gets no messages of applications (rule 4)."""
 
     def push(self, message: bytes) -> None:
         """Send a message that is no reply to a command."""
@@ -143,7 +143,7 @@ class Subscriptions:
         self.here: tuple[dict[bytes, dict[Any, None]], ...] = ({}, {}, {}, {})
         """For each kind: the clients of this node by channel or pattern."""
         self.watchers: tuple[dict[bytes, dict[Any, None]], ...] = ({}, {})
-        """The same for the channels and patterns of watchers."""
+        """For channels and for patterns: the clients of sentinel ports, by channel or pattern."""
         self.elsewhere: dict[NodeId, tuple[dict[bytes, int], ...]] = {}
         """For each node that has told its subscriptions, and each kind: the number of subscribers by channel or
         pattern."""

@@ -130,7 +130,7 @@ class Tracking:
                 self._tell(client, None if user.has_database_rules and user != client.user else [name])
 
     def followed(self, client: TrackingClient, keys: Iterable[bytes]) -> list[bytes]:
-        """Return those keys of whose next change a client will be told."""
+        """Return the keys for whose next change the client will get an invalidation."""
         return [key for key in keys if client.id in self.readers.get(shown(key), ())]
 
     def end_exception(self, client: TrackingClient) -> None:

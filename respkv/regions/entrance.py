@@ -198,7 +198,10 @@ class Entrance:
         return replica.refusal_to_store(pairs) if replica.writes_disabled else ""
 
     def _outliving(self, pairs: list[bytes], partitions: list[int]) -> set[bytes]:
-        """Return the keys to which rule 3 applies, and count the expired records that the merge will discard."""
+        """Return the keys whose deltas must be refused because this node's copy has expired (rule 3).
+
+        Also count the expired records that the merge will discard.
+        """
         store = self._store
         found: set[bytes] = set()
         for index, partition in enumerate(partitions):

@@ -103,7 +103,7 @@ class Proximity:
         self._entries_of = entries_of
 
     def narrow(self, node: AllOf, candidates: Mask) -> Sliced[Mask]:
-        """Return those of the candidates that obey the slop and the order. All children match each candidate."""
+        """Return the candidates that satisfy the slop and the order. All children match each candidate."""
         matches = np.zeros(self._view.count, np.bool_)
         for rows in self._batches(candidates):
             terms = []

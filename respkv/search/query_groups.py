@@ -47,7 +47,7 @@ def close_bracket(reader: QueryReader) -> None:
 
 
 def is_joining_and(reader: QueryReader, node: Node, start: int) -> bool:
-    """Return whether rule 1 skips the node that was just parsed, which began at `start`."""
+    """Return whether the node just parsed, which began at `start`, is an `AND` between terms that is skipped."""
     return is_bare(node) and reader.text[start : reader.position].rstrip() == b"AND" and reader.peek() not in b"|)="
 
 

@@ -53,6 +53,9 @@ def _has_word(node: Node, of_choices: Callable[[Iterable[bool]], bool]) -> bool:
 
 
 def skip_stop_words(nodes: list[Node], of_choices: Callable[[Iterable[bool]], bool]) -> list[Node]:
-    """Apply rule 1 to the children of an intersection (with `all`) or of a union (with `any`)."""
+    """Drop the bare stop words among some children, if another child has a word (rule 1).
+
+    `of_choices` is `all` for the children of an intersection, and `any` for the children of a union.
+    """
     others = [node for node in nodes if not is_bare(node)]
     return others if len(others) < len(nodes) and any(_has_word(node, of_choices) for node in others) else nodes

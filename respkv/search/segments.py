@@ -251,7 +251,7 @@ class View:
         return not self._partitions.isdisjoint(self.segment.live_by_partition)
 
     def current(self, rows: Rows) -> Rows:
-        """Return those of the rows that are neither dead nor expired."""
+        """Return the rows that are neither dead nor expired."""
         segment = self.segment
         if segment.dead_count:
             rows = rows[np.frombuffer(segment.deaths, np.int64)[rows] > self._stamp]
@@ -260,7 +260,7 @@ class View:
         return rows
 
     def visible(self, rows: Rows) -> Rows:
-        """Return those of the rows that are current, and in the partitions of the query."""
+        """Return the rows that are current, and in the partitions of the query."""
         if not self._partitions.issuperset(self.segment.live_by_partition):
             partitions = np.frombuffer(self.segment.partitions, np.int64)[rows]
             rows = rows[_flags_of(self._partitions).take(partitions, mode="clip")]

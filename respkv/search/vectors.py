@@ -147,9 +147,9 @@ class VectorColumn:
     def candidates(
         self, target: Vector, rows: Rows, effort: Effort, *, hits: int, breadth: float
     ) -> Sliced[tuple[Rows, Floats]]:
-        """Return those of `rows` that may be among the `hits` nearest, and their exact distances.
+        """Return the rows that may be among the `hits` nearest, and their exact distances.
 
-        These are all of them, unless the field is approximate. `breadth`, unless it is 0, replaces `Space.breadth`.
+        These are all of `rows`, unless the field is approximate. `breadth`, unless it is 0, replaces `Space.breadth`.
         """
         size = max(signs.SHORTLIST_MIN, signs.SHORTLIST_PER_HIT * hits, breadth or self._breadth)
         if self._signs and not self._several and len(rows) >= signs.ROWS_PER_CANDIDATE * size:

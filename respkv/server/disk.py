@@ -206,7 +206,7 @@ class Disk:
             self._begin(self._purges, waiting | departures.purge_below)
 
     def write_rows(self, batch: Sequence[Row]) -> bool:
-        """Write rows within a turn, and keep rule 5. Returns False if nothing was written."""
+        """Write rows within a turn. Returns False if nothing was written, as when the log must be synced first."""
         return not self._needs_sync(_size_of(batch), rows_count=len(batch)) and self._tables.write(batch)
 
     def _needs_sync(self, size: int, *, rows_count: int) -> bool:
@@ -341,7 +341,10 @@ class Disk:
         self._begin(self._drops, segment)
 
     async def _write_batch(self, batch: Sequence[Row], size: int) -> float:
-        """Write rows of a freeze, and keep rule 5. Returns how much processor time writing took."""
+        """Write rows of a freeze, and return the CPU time that this took.
+
+        The log is synced first if RocksDB may make the rows durable (rule 5).
+        """
         self._frozen_position = self._log.position
         is_last = self._tables.may_fill_buffer(size, rows_count=len(batch))
         if is_last or self._is_purge_ending:

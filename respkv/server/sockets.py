@@ -106,7 +106,7 @@ class Sockets:
         self.arrivals: list[turns.Arrival] = []
         """Everything else."""
         self.handshakes: list[Handshakes] = []
-        """Those of all ports."""
+        """The handshakes in progress, for each port."""
         self._channels: dict[int, Channel] = {}
         self._listeners: list[ListenerChannel] = []
         self._from_threads: deque[turns.Arrival] = deque()

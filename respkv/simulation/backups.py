@@ -86,7 +86,7 @@ class Backups(Programs):
         return found[0] if found else None
 
     def compare_at_rest(self) -> Iterator[str]:
-        """Check rule 1 with a backup, and with a restore."""
+        """Check that a backup and a restore of the idle cluster have exactly what clients read (rule 1)."""
         world, archive = self.world, self._archive
         if not world.scenario.backups and archive is None:
             return

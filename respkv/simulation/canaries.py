@@ -50,7 +50,7 @@ class _Canary:
     writer: Reader
     write: Request
     incarnations: dict[Process, int]
-    """Those of the processes that ran when it was sent. Stopped ones have the number that the next one will get."""
+    """The incarnation of each process when the write was sent. A stopped process has the number of its next one."""
     waiter: Reader | None = None
     is_waited_for: bool = False
     """Whether WAIT has said that another region has it."""

@@ -48,7 +48,7 @@ class Connection:
         self.number = next(history.connection_numbers)
         self.is_open = True
         self.prefix = world.scenario.prefix(0)
-        """That of the database in which the next command runs."""
+        """The key prefix of the database in which the next command runs."""
         self.has_databases = False
         """Whether the node has accepted a SELECT, so that the next ones cannot fail."""
         self.uses_scripts = Feature.LONG_SCRIPTS in world.scenario.features

@@ -125,7 +125,7 @@ class Disk:
         self.damages: list[str] = []
         """What the next start will find damaged."""
         self.holds: list[Hold] = []
-        """Those that get what is logged."""
+        """The holds that receive what is logged."""
         self._identity = DirectoryIdentity(lock_inode=1, birth_ns=0)
         self._incarnation = 0
         self._saves: deque[tuple[str, bytes]] = deque()

@@ -65,7 +65,7 @@ class Value:
     box: Value | None
     """The box that contains this value. None for the whole document."""
     key: str
-    """Its key in that box, or LIST for an element of the list there."""
+    """The key of this value in `box`, or LIST for an element of the list there."""
     is_box: bool
     came_with_box: bool
     inside: list[Value] = field(default_factory=list)

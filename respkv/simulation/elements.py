@@ -68,9 +68,9 @@ class Removal:
     """The element, or None if it may have removed any."""
     is_certain: bool = False
     until: float = NEVER
-    """It removes nothing that was added after this time."""
+    """The request removes nothing that was added after this time."""
     delay_s: float = 0.0
-    """It removes nothing for so long after it was sent."""
+    """The request removes nothing for this long after it was sent."""
 
 
 @dataclass(slots=True)

@@ -29,7 +29,7 @@ class Faults:
         self._exposed = [process for process in world.processes if not spared or process.region != spared]
         """The machines that may fail."""
         self._healings: list[Callable[[], None]] = []
-        """Those that are still to come."""
+        """The actions that will heal the current faults."""
         self._is_over = False
 
     def start(self) -> None:

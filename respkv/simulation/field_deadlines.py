@@ -64,7 +64,10 @@ def check_field_deadlines(world: World) -> Iterator[str]:
 
 
 def _has_expired(story: Story, name: bytes, deadlines: list[Deadline], read: Request, *, at_s: float) -> bool:
-    """Rule 1. A deadline that was set later than the value is undone with a copy that expires as a whole."""
+    """Return whether a field must have expired by `at_s`, so that no read may return it (rule 1).
+
+    A deadline that was set later than the value is undone with a copy that expires as a whole.
+    """
     may_be_undone = any(each.request.words[0] in EXPIRING for each in story.removals)
     has_one = any(
         each.request is story.added[name]
@@ -77,7 +80,7 @@ def _has_expired(story: Story, name: bytes, deadlines: list[Deadline], read: Req
 def _is_kept(
     world: World, story: Story, name: bytes, deadlines: list[Deadline], *, read: Request, until_s: float
 ) -> bool:
-    """Rule 2, for the request that was sent last."""
+    """Return whether the last request has extended a field's life in time, so that a read must find it (rule 2)."""
     *earlier, last = deadlines
     if not last.is_certain or not is_done_before(last.request, read) or last.from_s <= until_s:
         return False

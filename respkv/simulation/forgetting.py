@@ -60,7 +60,7 @@ class Forgetting:
         self._reaped: list[bytes] = []
         """The keys of which no node but the forgotten one had a record."""
         self._used: set[bytes] = set()
-        """Those of them whose second use was acknowledged."""
+        """The keys in `_reaped` whose second use was acknowledged."""
 
     def play(self) -> None:
         """Let time pass until the node has joined again, or the others have failed to forget it."""

@@ -69,12 +69,12 @@ class Request:
     number: int
     connection: int
     order: int
-    """Its position among the requests of its connection."""
+    """The position of this request among the requests of its connection."""
     node: int
     words: list[bytes]
     invoked: float
     prefix: bytes = SPREAD
-    """That of the selected database."""
+    """The key prefix of the selected database."""
     replied: float = NEVER
     reply: object = None
     outcome: Outcome = Outcome.OPEN
@@ -93,7 +93,7 @@ class Request:
     transaction: list[Request] | None = None
     """The requests that an EXEC answers."""
     region: str = ""
-    """That of its node."""
+    """The region of the node that got the request."""
     spread_at: float = NEVER
     """From when on all other regions must have what it has written."""
     is_mirrored: bool = False
@@ -199,7 +199,7 @@ class Additions(NamedTuple):
 
     done: list[Request]
     maybe: list[Request]
-    """Those that timed out or were never answered."""
+    """The requests that timed out or were never answered."""
     reads: list[tuple[Request, bytes]]
 
 
@@ -211,7 +211,7 @@ class History:
         self.cut_reads: list[Request] = []
         """What backups and restores hold, as reads of each key."""
         self._flushes: list[Request] = []
-        """Those that are FLUSHALL or FLUSHDB, and one that stands for eviction."""
+        """The FLUSHALL and FLUSHDB requests, and one request that stands for eviction."""
         self.connection_numbers = itertools.count()
 
     def begin(

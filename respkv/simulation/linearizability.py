@@ -32,7 +32,8 @@ STEPS_PER_OPERATION: Final = 10
 UNKNOWN_COST: Final = 4
 """The search goes back by this many operations before it assumes that one more of unknown fate has taken effect."""
 TRACED_COST: Final = 1
-"""The same for one that has left a trace: some reply has a word that it was the first to send."""
+"""Replaces `UNKNOWN_COST` for an operation that has left a trace: some reply has a word that it was the first to
+send."""
 SHOWN_MAX: Final = 12
 
 

@@ -139,7 +139,7 @@ class Network:
         self.on_wide_frame: Callable[[Link, bytes], None] = lambda link, frame: None
         """Lets a check look at each frame that is sent to another region."""
         self.on_near_frame: Callable[[Link, bytes], None] = lambda link, frame: None
-        """The same for frames that stay in their region."""
+        """Lets a check look at each frame that stays in its region."""
         self.machines: list[Machine] = []
         self.follows_addresses = False
         """Whether a node dials only the addresses that it knows, as a real one does. Otherwise it dials all."""

@@ -47,7 +47,7 @@ class Timing(NamedTuple):
     invoked_s: float
     replied_s: float
     latest_s: float
-    """It has run by this time, which other commands may narrow down."""
+    """The command has run by this time, which other commands may narrow down."""
     clock_error_s: float
 
 

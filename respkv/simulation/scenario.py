@@ -86,7 +86,7 @@ class Scenario:
     newest_format: int = formats.NEWEST
     """With a lower one, all nodes act like an earlier release for the whole run."""
     databases: tuple[int, ...] = (0,)
-    """Those that clients select. They use the same names of keys in each."""
+    """The databases that clients select. They use the same key names in each."""
     selects_from_s: float = 0.0
     """Until this time clients stay in database 0. The first SELECT of another one switches an old format."""
     cache: int | None = None
@@ -264,7 +264,7 @@ class Scenario:
         return prefix_for(database, is_spread=self.directives.get("cluster-enabled") != "no")
 
     def stored_prefix(self, database: int) -> bytes:
-        """Return the same as `prefix`, except for the linearizable database, whose keys have a prefix of their own."""
+        """Return the prefix of the stored keys of a database. It differs from `prefix` if that is linearizable."""
         if self.is_sharded(database):
             return SHARDED
         return linearizable_prefix(database) if database == self.linearizable else self.prefix(database)

@@ -33,7 +33,10 @@ LOCAL_QUESTIONS: Final = 3
 
 
 def check_definitions(world: World, stories: list[Story]) -> Iterator[str]:
-    """Check rule 1. Without faults, the last change of each index also has to be the one in force."""
+    """Check that all nodes have the same definitions and aliases.
+
+    Without faults, the last change of each index also has to be the one in force.
+    """
 
     def difference() -> str:
         catalogs = {process.index: node.indexing.catalog for process, node in world.nodes()}
@@ -56,7 +59,10 @@ def check_definitions(world: World, stories: list[Story]) -> Iterator[str]:
 
 
 def check_index(world: World, story: Story, rng: random.Random) -> Iterator[str]:
-    """Check rules 2 and 3 for an index. If the index does not exist, it is created first, if possible."""
+    """Check the answers and the rows of an index on every node (rules 2 and 3).
+
+    If the index does not exist, it is created first, if possible.
+    """
     readers = [Reader(world, process) for process, _ in world.nodes()]
     for reader in readers:
         reader.select(story.database)

@@ -79,7 +79,7 @@ def _settled(question: Question, states: Mapping[bytes, States | None]) -> tuple
 def _check_hits(
     question: Question, hits: list[tuple[bytes, dict[bytes, Any]]], states: Mapping[bytes, States | None]
 ) -> Iterator[str]:
-    """Check the hits of a reply against rule 1."""
+    """Check that a reply has no key twice, and that each hit matches the query and is as fresh as a read."""
     if len(dict(hits)) < len(hits):
         yield f"a reply has a key twice: {[key for key, _ in hits]}"
     for key, shown in hits:

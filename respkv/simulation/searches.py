@@ -361,7 +361,7 @@ def _draw_census(rng: random.Random, schema: Schema, mark: str | None = None) ->
 
 
 def _about_old(question: Question) -> Question:
-    """Return the same question with a filter that only the old documents pass."""
+    """Return `question` with an added filter that only the old documents pass."""
     text, arrow, nearest = question.words[0].partition(b"=>")
     text = f"@{MARK}:{{{OLD}}}".encode() + (b"" if text in {b"*", b"(*)"} else b" (%b)" % text)
     return replace(question, words=[b"(%b)%b%b" % (text, arrow, nearest), *question.words[1:]])

@@ -32,9 +32,9 @@ SMALL: Final = (
 """(module, name of a constant, small value that a seed may draw). The constants must not be `Final`, because mypyc
 inlines those."""
 SMALL_MOVES: Final = ((pace, "MOVE_ROWS", 4), (pace, "SPARING_MOVE_ROWS", 2), (partition_transfer, "NEAR_ROWS", 6))
-"""Those of most seeds with a stock."""
+"""Small steps for moves. Most seeds with a stock use them."""
 SMALL_BACKUPS: Final = ((large_rows, "WHOLE_BYTES_MAX", 100), (range_merge, "RANGE_BYTES", 60))
-"""Those of seeds with paging."""
+"""Small steps for backups. Seeds with paging use them."""
 PAGING: Final = (
     (sections, "SECTION_BYTES_MAX", "section_bytes"),
     (directory, "UNITS_MAX", "page_units"),

@@ -127,7 +127,7 @@ class Workload:
         self._powers: Counter[bytes] = Counter()
         """How many powers of two were added, by key."""
         self._prefix = SPREAD
-        """That of the database for which commands are being drawn."""
+        """The key prefix of the database for which commands are being drawn."""
         self._number = 0
         self._locks = 0
         self._collections = [

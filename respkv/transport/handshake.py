@@ -38,7 +38,7 @@ MAGIC = b"respkv\x00\x01"
 VERSION = formats.FORMATS[formats.BASE].handshake
 _FORMATS_BY_VERSION = {row.handshake: number for number, row in formats.FORMATS.items() if number >= formats.BASE}
 _FORMAT_1_GREETING = MAGIC + bytes((formats.FORMATS[1].handshake,))
-"""Its first message has another length, and it cannot be asked to begin again."""
+"""How a node of format 1 begins. Its first message has another length, and it cannot be asked to begin again."""
 NONCE_BYTES = 32
 PROOF_BYTES = 32
 _HELLO = struct.Struct(f">{len(MAGIC)}sB20s{NONCE_BYTES}sQ?")

@@ -109,7 +109,7 @@ INTERVAL_BYTES: Final = 24
 INTERVALS_KEPT: Final = 2
 """With more intervals than this, a collection is shortened. Each process that leads the key adds one."""
 TIMER_TAG: Final = b"\x00fields\x00"
-"""It stands where an interval has its actor."""
+"""Marks the timer in the head of a record. It stands where an interval has its actor."""
 NEVER: Final = (bytes(8), b"\xff" * 8)
 """The last bytes of the expiry of a collection that never expires."""
 

@@ -78,7 +78,7 @@ class Storage(ABC):
         """
 
     def objects(self, folder: str, *, after: str = "") -> list[Listed]:
-        """Return the same objects as `names`, sorted. This is for folders with few objects."""
+        """Return the objects that `names` yields, as a sorted list. Use this for folders with few objects."""
         return sorted(self.names(folder, after))
 
     @abstractmethod

@@ -122,7 +122,8 @@ OF_FAR_REGIONS: Final = (
     Field("respkv_region_hints_held", "Hints that this node keeps for another region.", ("hints",)),
     Field("respkv_region_nodes_up", "Nodes of another region that are up, as this node sees it.", ("up",)),
 )
-"""Their fields are parts of the field of INFO for that region, which is their label `to_region`."""
+"""The metrics about other regions. Each reads a part of the INFO field of a region, and has that region as its label
+`to_region`."""
 HISTOGRAMS: Final = {
     "reads": ("respkv_read_duration_seconds", "How long reads waited for their quorum, one observation for each key."),
     "writes": (

@@ -84,7 +84,7 @@ def ports_for(request: Request, members: dict[NodeId, MemberView]) -> dict[NodeI
 
 
 def map_ports(request: Request, members: dict[NodeId, MemberView]) -> dict[NodeId, int]:
-    """Return those of the members that a client's map of slots shows, with their ports."""
+    """Return the members that a client's slot map shows, each with its port."""
     if request.mode.kind != SHARD:
         return ports_for(request, members)
     ports = offered_ports(request.context, SHARD)

@@ -72,7 +72,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     databases_with_quorum: int = 0
     """How many of the databases that are together can be read and written."""
     region: str = DEFAULT_REGION
-    """That of the node which answers."""
+    """The region of the node that answers."""
     dead_keys_kept_because: str = ""
     """Why the nodes that are away must not be rebuilt, so that dead keys wait for them."""
     sharing: Sharing | None = None
@@ -103,7 +103,7 @@ class Archive(msgspec.Struct, frozen=True, kw_only=True):
     """The archive of a node."""
 
     age_s: int
-    """It lacks the writes of this time. Before its first base, that is the time since the start of the node."""
+    """The archive lacks the writes of the last this many seconds. Before its first base, this is the node's uptime."""
     has_base: bool
     problem: str = ""
     period_ms: tuple[int, int] | None = None
@@ -183,9 +183,9 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     resize: str = ""
     """How far it is with a change of N: a percentage, or `done`."""
     standing: str = "member"
-    """Or `joining`, `leaving` or `left`."""
+    """One of `member`, `joining`, `leaving` and `left`."""
     release: str | None = None
-    """Its version of respkv, when it was last heard. None if that is not known: release 0.1.0 reports none."""
+    """The node's version of respkv, when it was last heard. None if that is not known: release 0.1.0 reports none."""
     newest_format: int | None = None
     """The newest format that this release reads."""
     region: str = DEFAULT_REGION
@@ -218,7 +218,7 @@ class Shard(msgspec.Struct, frozen=True, kw_only=True):
     leader: str | None
     """The id of a node. None if no replica reaches a majority."""
     replicas: list[str]
-    """Those of all regions."""
+    """The replicas in all regions."""
 
 
 class Database(msgspec.Struct, frozen=True, kw_only=True):
@@ -236,7 +236,7 @@ class Database(msgspec.Struct, frozen=True, kw_only=True):
     w: int
     has_quorum: bool
     settings: dict[str, str]
-    """Its directives that are set, without `dbN-` and apart from `consistency`."""
+    """The directives that are set for the database, without `dbN-` and apart from `consistency`."""
     far_leaders: list[str] = []
     """The leaders in other regions. `replicas` are those of all regions; all else is about the own one."""
     shards: list[Shard] = []
@@ -276,7 +276,7 @@ class Index(msgspec.Struct, frozen=True, kw_only=True):
     building_on: list[str] = []
     lacking_on: list[str] = []
     unknown_on: list[str] = []
-    """These build or lack some indexes, and do not say which."""
+    """The nodes that are building or lack some indexes, but do not report which."""
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -322,7 +322,7 @@ class Whereabouts(msgspec.Struct, frozen=True):
     slot: int
     partition: int
     preference_list: list[str]
-    """That of the own region, and then those of the others."""
+    """The preference list of the answering node's region, followed by the lists of the other regions."""
     replicas: list[Replica]
     database: int = 0
     is_spread: bool = True

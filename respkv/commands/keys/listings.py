@@ -45,7 +45,7 @@ class Role(msgspec.Struct, array_like=True):
     """Why a node is asked."""
 
     epoch: int
-    """Of the caller's ring."""
+    """The epoch of the caller's ring."""
     stands_in: list[int]
     """The partitions for which it is asked as a fallback. It has to hold all others."""
 
@@ -113,7 +113,7 @@ class Sifted(KeysAnswer, array_like=True):
     """A piece with the existing keys of the wanted type, or without keys if another node names them."""
 
     digest: int
-    """Of the keys and identities that a `Listing` of this piece would have."""
+    """A digest of the keys and identities that a `Listing` of this piece would have."""
 
 
 def _encode_sum(count: int) -> bytes:

@@ -244,7 +244,7 @@ class ScriptRun(Caller):
         self._ready = asked
         """The keys that the script may use."""
         self._home = -1
-        """Their home, once it was needed."""
+        """The home of the script's keys, computed on first use."""
         for key in declared:
             if key not in self._known:
                 self._admit(key)

@@ -164,7 +164,10 @@ class Polling:
         return {line: baseline.digest(line, values.get(line)) for line in self._undecided}
 
     def _is_in_sync(self, node: NodeId, answer: Any) -> bool:
-        """Apply rule 1. An earlier release answers with an error, and tells its config by gossip."""
+        """Return whether a member has the same shared config as this node, so that its answer counts.
+
+        An earlier release answers with an error, and publishes its config by gossip.
+        """
         own = self._cluster.config_hash
         if isinstance(answer, Answer):
             return answer.config_hash == own

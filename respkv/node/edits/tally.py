@@ -38,7 +38,7 @@ class Proposal(NamedTuple):
 
     needs_majority: bool
     read_after_ms: float
-    """Rule 2 counts only the files that were read after this time."""
+    """When checking whether all members have the line, only files that were read after this time count (rule 2)."""
 
 
 def verdict(votes: Sequence[Vote], own: Proposal | None, *, members_count: int, has_met_member: bool) -> Verdict:

@@ -51,7 +51,7 @@ class Application(msgspec.Struct, frozen=True, array_like=True):
     newest_format: int = formats.BASE
     """The newest format that it reads. Release 0.1.0 neither sends nor reads this field."""
     region: Annotated[str, Meta(pattern=r"^([A-Za-z][A-Za-z0-9_.-]*)?\Z", max_length=REGION_LEN_MAX)] = ""
-    """Its directive `region`. Releases before 0.4.0 neither send nor read this field."""
+    """The node's directive `region`. Releases before 0.4.0 neither send nor read this field."""
     omits_password: bool = False
     """Whether it is fresh, and has no `requirepass`. Releases up to 0.6.0 neither send nor read it."""
     machine: Text = ""
@@ -76,7 +76,7 @@ class Founding:
         newest_format: int,
         machine: str,
     ) -> None:
-        """It may found one with the `listed` nodes, and the settings in `config`."""
+        """This node may create a cluster with the `listed` nodes, and the settings in `config`."""
         self._me = me
         self._cluster = cluster
         self._listed = listed

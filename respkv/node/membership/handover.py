@@ -201,7 +201,10 @@ class Handover:
         return b"" if candidates[0] == self._me else IN_PROGRESS
 
     def _finish_commands(self, *, until: float) -> Generator[Step, Any, bool]:
-        """Hold new commands until rule 1 is met. Returns False if they cannot be held for so long."""
+        """Hold new commands until no command, write or reserved key is outstanding (rule 1).
+
+        Returns False if they cannot be held for so long.
+        """
         turn = self._turn
         self._begin_holding(until=until)
         while turn.now < self._held_until:

@@ -50,7 +50,7 @@ class Newcomers:
                 self._operations.start(self._add(), on_done=self._ended)
 
     def _waiting(self) -> list[Member]:
-        """Return those that still ask, and that no other node has added."""
+        """Return the nodes that still ask to join, and that no other node has added."""
         now, places = self._cluster.turn.now, self._cluster.ring.places
         waiting = {
             member.node: member

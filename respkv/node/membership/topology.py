@@ -101,7 +101,7 @@ class Topology:
         self._abstaining: frozenset[tuple[NodeId, int]] = frozenset()
         self._ranks: frozenset[tuple[NodeId, int, int]] = frozenset()
         self._revision = -1
-        """That of membership when gossip last compared these four."""
+        """The revision of the membership when the four sets above were last checked against gossip."""
         self._transition_hash = 0
         self._transition_since = 0.0
 

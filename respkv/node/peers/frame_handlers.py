@@ -39,7 +39,7 @@ those answers."""
 OLD_S: Final = 1.0
 """After a silence of this length, the caller may have given up on the requests that arrive."""
 _NEEDS_MEMBER: Final = frozenset((frames.REPAIR, frames.RELAY, frames.RELAY_HINTED))
-"""These are taken from a node with an older ring, unless it was removed since."""
+"""The kinds of messages that are accepted from a node with an older ring, unless it was removed since."""
 _NAMES_OWNERS: Final = frozenset((frames.FALLBACK_WRITE, frames.FALLBACK_REPAIR))
 _NEEDS_EPOCH: Final = _NAMES_OWNERS.union(
     (frames.WRITE, frames.READ, frames.FALLBACK_READ, frames.COMPARE, frames.FALLBACK_COMPARE)

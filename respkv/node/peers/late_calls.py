@@ -39,7 +39,7 @@ class _Doubt:
         self.since = 0.0
         """When the last silence ended."""
         self.requests: list[RpcRequest] = []
-        """Those that wait here."""
+        """The peer's requests that are being held back."""
 
 
 class LateCalls:

@@ -29,7 +29,8 @@ from respkv.transport.steps import Pause, Steps
 from respkv.versions.records import holds_value
 
 DEAD_KEYS_FILE: Final = "dead-keys"
-"""The small file of rule 3. It holds `Overdue.before_ms` while dead keys are unloaded, and is empty otherwise."""
+"""The file that keeps dead keys on disk after a restart. It holds `Overdue.before_ms` while they are unloaded, and is
+empty otherwise."""
 LOOK_S: Final = 1.0
 LISTS_BYTES: Final = 100
 """What a tombstone costs besides its `entry_bytes`, for its places in the lists of the store."""

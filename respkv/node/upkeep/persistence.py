@@ -38,7 +38,7 @@ LOADS_KEYS_MAX: Final = 8192
 LOADS_BYTES_MAX: Final = 4 << 20
 """Writers wait while the load queue has more keys or bytes. A bulk load would fill it, and then be refused."""
 LOADS_PATIENCE_S: Final = 1.0
-"""They go on if the queue has not become shorter for this long, because the disk hangs or readers keep it busy."""
+"""Writers continue if the load queue has not shrunk for this long, because the disk hangs or readers keep it busy."""
 READS_BYTES_MAX: Final = 16 << 20
 """Loads slow down while reads that wait for other replicas hold more than this in long values."""
 PACE_INTERVAL_S: Final = 0.002

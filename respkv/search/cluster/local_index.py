@@ -29,7 +29,8 @@ SLICE_US = 4000
 TURN_US: Final = 16_000
 """Once all indexes together have worked this long in a turn, none begins another document."""
 TURN_WITH_PATHS_US: Final = 10_000
-"""The same for an index whose paths search, because one of its documents can take 40 ms (`selectors.STEPS_MAX`)."""
+"""Replaces `TURN_US` for an index whose paths search, because one of its documents can take 40 ms
+(`selectors.STEPS_MAX`)."""
 KEY_US: Final = 40
 FIELD_US: Final = 10
 BYTES_PER_US: Final = 50

@@ -52,7 +52,8 @@ from respkv.transport.steps import Pause, Result, Step, Steps, Until
 from respkv.transport.turn import Turn
 
 STEADY_TIMEOUTS: Final = 5
-"""How long rule 3 holds after the routes have changed, in units of `request-timeout`."""
+"""For how many times `request-timeout` after a change of routes a node asks its peers for hints before it answers (rule
+3)."""
 ASSIGNMENTS_MAX: Final = 64
 Assignment = tuple[frozenset[int], bool]
 """Partitions, and whether this node leads all of them."""
