@@ -105,7 +105,17 @@ def test_rows_lack_what_a_flush_has_removed_that_the_node_learnt_of_late() -> No
     partition = process.node.store.partition(b"h")
     assert b"h" not in process.node.store.records(partition)
     process.node.flush.raise_flush_stamps({0: floor})
-    ((_, row),) = read_all(world, partition, limit=10)
+    scanned: Rows = []
+
+    def scan() -> Steps:
+        # Not `fetch`: it prefers the record in memory, and the key is soon loaded again after a flush.
+        scanned.extend((yield from process.node.rows.fetch_tables(partition, 0, 10))[0])
+        return b""
+
+    process.node.operations.start(scan())
+    process.turn()
+    world.run_until(lambda: scanned)
+    ((_, row),) = scanned
     assert client("HKEYS", "h") == [b"later"]
     assert row == process.node.store.get_whole(b"h")
 

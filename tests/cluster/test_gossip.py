@@ -66,9 +66,10 @@ def test_no_node_goes_down_while_the_protocol_changes() -> None:
     assert world.moves(MemberState.DOWN) == []
 
 
-def test_a_node_that_restarts_with_its_clock_set_back_is_believed_at_once() -> None:
+@pytest.mark.parametrize("directives", [GOSSIP, BROADCAST], ids=["gossip", "broadcast"])
+def test_a_node_that_restarts_with_its_clock_set_back_is_believed_at_once(directives: Settings) -> None:
     # The others took its values for older than those of its previous process until its clock had caught up.
-    world = World(3)
+    world = World(3, settings=directives)
     world.settle()
     world.machine(0).publish("rebuilding", 0)
     world.run(2.0)

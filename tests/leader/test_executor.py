@@ -226,6 +226,24 @@ def test_commands_follow_their_key_to_another_leader(monkeypatch: pytest.MonkeyP
     assert not executor.ask()
 
 
+def test_a_batch_whose_commands_time_out_during_a_sync_lets_the_next_one_begin(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It compared a large collection up to five more times, so the commands behind it were answered too late."""
+    lab = Lab("abc")
+    executor = lab.executor
+    checks: list[Any] = []
+    monkeypatch.setattr(executor._reads, "compare", lambda check, keys, *_: checks.append((check, keys)))
+    late = _submit(executor, b"late{a}", is_blind=False)
+    late.write_by = lab.turn.now + 1.0
+    executor.ask()
+    batch = checks.pop()[0]._batch
+    _submit(executor, b"next{a}", is_blind=False)
+    lab.turn.now += 2.0
+    executor.load_and_ask(batch)  # Each sync ends with this call.
+    executor.ask()
+    assert late.reply.startswith(b"-TIMEOUT")
+    assert [keys for _, keys in checks] == [[b"next{a}"]]
+
+
 def test_a_key_that_has_left_memory_during_a_sync_is_loaded_before_it_is_written(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

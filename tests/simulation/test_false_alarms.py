@@ -1,0 +1,148 @@
+"""The simulator accepts what the manual allows, and still reports the same result where nothing excuses it."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from respkv.databases import SPREAD, stored
+from respkv.simulation import promises, verdict
+from respkv.simulation.copies import check_surveys, comparable
+from respkv.simulation.elements import check_elements
+from respkv.simulation.faults import Faults
+from respkv.simulation.scenario import Scenario
+from respkv.simulation.world import World
+from respkv.versions import records
+from tests.simulation.scene import Scene
+
+HALF_HOUR_MS = 1_800_000
+
+
+def set_history(world: World, *requests: tuple[float, float, str, object]) -> None:
+    """Replace the history with requests from separate connections: when sent, when answered, the command, its reply."""
+    history = world.history
+    history.requests.clear()
+    for number, (invoked, replied, line, reply) in enumerate(requests):
+        words = line.encode().split()
+        request = history.begin(connection=number, order=0, node=0, words=words, now=invoked, prefix=SPREAD)
+        request.answer(reply, replied)
+
+
+@pytest.mark.parametrize("line", ["RESPKV REBUILD", "RESPKV CANCEL"])
+def test_commands_that_wait_for_a_slow_disk_or_for_votes_may_take_longer(line: str) -> None:
+    world = World(Scenario(seed=1, faults=("slow-disk",)))
+    late = 100 + promises.patience_s(world) + 0.5
+    set_history(world, (100, late, line, b"OK"), (100, late, "GET r", None))
+    (violation,) = promises.check_patience(world)
+    assert "GET r" in violation
+
+
+@pytest.mark.parametrize(("took_s", "violations_count"), [(0.01, 1), (0.5, 0)])
+def test_only_a_slow_write_may_lose_to_an_earlier_one_by_clock_skew(took_s: float, violations_count: int) -> None:
+    world = Scene(directives={"sloppy-quorum": "no"}).world
+    world.scenario = replace(world.scenario, skew_ms=HALF_HOUR_MS)
+    set_history(
+        world,
+        (1, 1.01, "SET r old", b"OK"),
+        (5, 5 + took_s, "SET r new", b"OK"),
+        (7, 7.01, "GET r", b"old"),
+        (9, 9.01, "DEL r", 1),
+    )
+    assert len([each for each in promises.check_registers(world) if "GET r" in each]) == violations_count
+
+
+@pytest.mark.parametrize("overwrites", [(), ((2, 2.01, "SET r new", b"OK"),)], ids=["only sibling", "older sibling"])
+def test_a_sibling_that_a_deletion_cannot_have_read_may_stay(overwrites) -> None:
+    scene = Scene()
+    assert scene.ask(0, "SET r old") == [b"OK"]
+    world = scene.world
+    set_history(world, (1, 1.01, "SET r old", b"OK"), *overwrites, (3, 3.01, "DEL r", 1))
+    directives = {"read-quorum": "one", "write-quorum": "one"}
+    world.scenario = replace(world.scenario, directives=directives)
+    (violation,) = promises.check_registers(world)
+    assert "an acknowledged write is lost" in violation
+    world.scenario = replace(world.scenario, directives={**directives, "conflict-resolution": "siblings"})
+    assert list(promises.check_registers(world)) == []
+
+
+def test_a_key_has_no_values_while_the_format_has_no_databases() -> None:
+    """A node that is in no cluster yet accepts SELECT, so its refused writes can name such a key."""
+    world = Scene(nodes=1, first_format=3).world
+    key = stored(world.scenario.prefix(1), b"s")
+    assert world.primaries(key) == []
+    assert promises.final_values(world, key) == set()
+
+
+def test_a_removed_element_may_return_if_the_copy_with_the_removal_expired_during_a_network_partition() -> None:
+    scene = Scene(nodes=1)
+    assert scene.ask(0, "SADD t e") == [1]
+    world = scene.world
+    removed = [(1, 1.01, "SADD t e", 1), (2, 2.01, "SREM t e", 1)]
+    for faults, expiries, violations_count in [(("cut",), 1, 0), (("cut",), 0, 1), ((), 1, 1)]:
+        world.scenario = replace(world.scenario, faults=faults)
+        set_history(world, *removed, *[(2.1, 2.11, "EXPIRE t 1", 1)] * expiries)
+        assert len([each for each in check_elements(world) if "is back" in each]) == violations_count
+
+
+def test_scan_may_return_a_key_that_has_expired_only_by_the_fastest_clock() -> None:
+    scene = Scene(nodes=3)
+    assert scene.ask(0, "SET k v EX 60") == [b"OK"]
+    scene.skew(2, HALF_HOUR_MS)
+    assert list(check_surveys(scene.world)) == []
+
+
+def test_a_copy_with_an_expired_value_equals_one_that_has_dropped_it() -> None:
+    world = Scene(nodes=1, reaps=True, directives={"anti-entropy-interval": "0"}).world
+    now_ms = world.furthest_wall_ms()
+    record = records.string(b"v", stamp=1, actor=b"an actor")
+    expired = records.with_expiry(record, stamp=1, expire_at_ms=now_ms - HALF_HOUR_MS)
+    dropped = records.without_expired_value(expired, now_ms)
+    assert dropped != expired
+    assert comparable(expired, world) == comparable(dropped, world) != comparable(record, world)
+
+
+def test_without_anti_entropy_replicas_may_differ_after_the_kills_of_returning_nodes() -> None:
+    """A coordinator can be killed before it has written a hint."""
+    scenario = Scenario(seed=1, nodes=5, faults=("returns",), directives={"anti-entropy-interval": "0"})
+    assert scenario.may_differ
+    assert not replace(scenario, faults=()).may_differ
+    assert not replace(scenario, directives={}).may_differ
+
+
+def test_the_only_voter_keeps_its_disk() -> None:
+    """Otherwise the cluster would need `respkv recover`."""
+    world = Scene(nodes=1).world
+    Faults(world, random.Random(1)).wipe()
+    assert world.nodes() == []
+    assert not world.wipes()
+
+
+@pytest.mark.slow
+def test_a_cluster_is_not_at_rest_while_a_node_refuses_writes_because_of_its_clock() -> None:
+    scene = Scene(nodes=3, directives={"max-clock-skew": "1000"})
+    scene.process(0).kill()
+    scene.skew(0, 5000)
+    scene.process(0).start()
+    scene.run(10.0)
+    assert "clock" in str(scene.ask(0, "SET k v")[0])
+    assert scene.world.unrest() == "n0 does not believe its wall clock yet"
+
+
+def test_a_cluster_is_not_at_rest_while_partitions_are_about_to_move() -> None:
+    scene = Scene(nodes=4)
+    assert scene.ask(0, f"RESPKV LEAVE {scene.process(3).me}") == [b"OK"]
+    assert "expects partitions to move" in scene.world.unrest()
+
+
+@pytest.mark.slow
+def test_the_checks_wait_for_new_comparisons_of_hash_trees_after_clocks_were_set_back() -> None:
+    scene = Scene(nodes=2, directives={"anti-entropy-interval": "5"})
+    completed = [node.anti_entropy.completed_at_ms for _, node in scene.world.nodes()]
+    scene.wait_until(lambda: all(completed))
+    for times in completed:
+        times.update({peer: at_ms + HALF_HOUR_MS for peer, at_ms in times.items()})
+    before = [dict(times) for times in completed]
+    assert verdict._wait_for_exchanges(scene.world) == ""
+    assert all(times != former for times, former in zip(completed, before, strict=True))
