@@ -1,7 +1,8 @@
-"""The commands that a leader runs together. Pure.
+"""The batches of commands that a leader runs together, and the queues that they are taken from. Pure.
 
-Commands on one partition, or on one database that is together, wait in a queue. Those in queues with the same
-replicas form a batch, which has one version check and one write.
+Commands on one ring partition, or on one single-leader database, wait in a queue. The commands of queues with the same
+replicas form a batch. A batch needs only one *version check*, which asks the replicas for newer versions of its keys,
+and one replicated write.
 """
 
 from __future__ import annotations
@@ -25,10 +26,11 @@ def _asks_for_regions(job: Job, default: Quorums) -> bool:
 
 
 class BatchKind:
-    """What queues must have in common to share a batch, besides their route.
+    """What queues must have in common to share a batch, besides their replicas.
 
-    Reads do not wait for the writes of others, and keys in memory do not wait for the disk. Blind commands run even if
-    the version check fails, so they share it only with each other.
+    Reads are kept apart from writes, and keys in memory from keys on disk, so that fast commands do not wait for slow
+    ones. Blind writes, which read nothing, run even if the version check fails, so they share a batch only with each
+    other.
     """
 
     __slots__ = ("is_alone", "is_blind", "is_cold", "is_confirmed", "is_write", "piece", "queues", "quorum")
@@ -41,15 +43,16 @@ class BatchKind:
         self.is_blind = queue.waiting[0].is_blind
         self.is_write = False
         self.is_confirmed = True
-        """Whether the commands need no version check (rule 6 of `executor`)."""
+        """Whether the commands need no version check, because the replica that forwarded them has the same records as
+        this node (rule 6 of `executor`)."""
         self.is_cold = False
         self.piece = 0
-        """If keys are on disk: the number of the group of keys that is loaded together."""
+        """If keys are on disk: the number of the chunk of keys that is loaded together."""
         self.quorum: Quorums | None = None
-        """Enough for each command."""
+        """A quorum that is strict enough for every command."""
 
     def join_any(self, others: list[BatchKind]) -> bool:
-        """Add the queues to an equal kind among others with the same route. Returns whether there is one."""
+        """Add the queues to an equal kind in `others`, which have the same replicas. Returns whether there was one."""
         for other in reversed(others):
             if (
                 other.is_write == self.is_write
@@ -102,11 +105,11 @@ class CommandBatch:
         self._publish = publish
         self._writes_left = 1
         self.syncs_count = 0
-        """How often it has waited because a large collection differed between replicas."""
+        """How often the batch has waited because a large collection differed between replicas."""
         self.events: list[Event | Message] = NO_ITEMS
         """Events that belong to no reply: keys of a linearizable database that were found expired."""
         self.equal_keys: EqualKeys | None = None
-        """Further keys that its commands may use, if summaries were compared."""
+        """The undeclared keys that the commands may use without a version check, if summaries were compared."""
         self.queues = queues
         self.quorum = quorum
         self.routes = routes
@@ -134,7 +137,7 @@ class CommandBatch:
                     self.partitions.append(job.partition if len(job.keys) == 1 else self._layout.partition(key))
 
     def unfinished_writes(self) -> list[WriteBatch]:
-        """Return the earlier writes of its queues that have no quorum yet, each once."""
+        """Return the earlier writes of this batch's queues that have no quorum yet, each once."""
         writes: list[WriteBatch] = []
         for queue in self.queues:
             last = queue.last
@@ -143,7 +146,7 @@ class CommandBatch:
         return list(dict.fromkeys(writes)) if len(writes) > 2 else writes
 
     def failed(self, error: ClientError) -> None:
-        """Too few replicas have acknowledged the write."""
+        """Fail all commands, because too few replicas have acknowledged the write."""
         self._end(self.jobs, error)
 
     def _end(self, ended: list[Job], error: ClientError) -> None:
@@ -153,7 +156,7 @@ class CommandBatch:
             job.fail(error)
 
     def take_late(self, now: float) -> list[Job]:
-        """Remove the commands that are too late, and forget their keys. No version check may be under way."""
+        """Remove and return the commands whose deadline has passed. No version check may be in progress."""
         if not any(now >= job.write_by for job in self.jobs):
             return NO_ITEMS
         late = [job for job in self.jobs if now >= job.write_by]
@@ -161,18 +164,18 @@ class CommandBatch:
         return late
 
     def keep_first(self, count: int) -> list[Job]:
-        """Remove all commands but the first ones, and return them. No version check may be under way."""
+        """Keep the first `count` commands, and return the others. No version check may be in progress."""
         self.jobs, others = self.jobs[:count], self.jobs[count:]
         self._list_keys()
         return others
 
     def keep_only(self, jobs: list[Job]) -> None:
-        """Remove all other commands. No version check may be under way."""
+        """Remove all commands except `jobs`. No version check may be in progress."""
         self.jobs = jobs
         self._list_keys()
 
     def split(self) -> list[CommandBatch]:
-        """Return a batch for each queue, which takes the place of this one. No version check may be under way."""
+        """Return one batch for each queue, to replace this batch. No version check may be in progress."""
         if len(self.queues) == 1:
             return [self]
         jobs: dict[int, list[Job]] = {queue.partition: [] for queue in self.queues}
@@ -198,9 +201,9 @@ class CommandBatch:
         return any(job.is_write and _asks_for_regions(job, default) for job in self.jobs)
 
     def follow(self, write: WriteBatch) -> None:
-        """Note the write with the changes of these commands.
+        """Note the write that carries the changes of these commands.
 
-        Until it has its quorum, later batches of the same queues wait for it, too.
+        Until the write has its quorum, later batches of the same queues wait for it too.
         """
         for job in self.jobs:
             job.last = write
@@ -217,7 +220,10 @@ class CommandBatch:
             write.operations.append(self)
 
     def written(self) -> None:
-        """The write has its quorum. Commands fail nevertheless if they have seen a change that will not get one."""
+        """Note that a write has its quorum, and reply if it was the last one that the batch waited for.
+
+        A command still fails if an earlier write of one of its keys has missed its quorum.
+        """
         if self._doubtful and (unsure := [job for job in self.jobs if not self._doubtful.isdisjoint(job.keys)]):
             error = QuorumTimeoutError("an earlier write of the key has too few copies; this one may still take effect")
             self._end(unsure, error)
@@ -234,7 +240,7 @@ class CommandBatch:
 
 
 class BatchRunner:
-    """Gets the outcome of version checks. Compiled, these calls are direct, unlike those of callbacks."""
+    """Receives the outcome of version checks. In compiled code, method calls are faster than callbacks."""
 
     def answered(self, batch: CommandBatch, found: list[bytes]) -> None:
         raise NotImplementedError
@@ -254,10 +260,10 @@ class VersionCheck:
         self._left = len(batch.keys)
         self._is_open = True
         self._found: list[bytes] = []
-        """[key, record, ...], except for collections of which they knew no more than this node."""
+        """The replicas' answers as [key, record, ...], omitting collections of which they had nothing newer."""
 
     def receive(self, index: int, record: bytes) -> None:
-        """A quorum of the replicas knows no more of one key than this record."""
+        """Take the newest record that a read quorum has for the key with this index."""
         self._left -= 1
         if not is_identity(record):
             self._found.append(self._batch.keys[index])
@@ -266,9 +272,9 @@ class VersionCheck:
             self._runner.answered(self._batch, self._found)
 
     def failed(self, error: ClientError) -> None:
-        """Too few replicas have answered.
+        """Fail the batch, because too few replicas have answered.
 
-        This is called for each key that could not be read, and the batch fails once.
+        This is called for each key that could not be read, but the batch fails only once.
         """
         if self._is_open:
             self._is_open = False
@@ -276,26 +282,30 @@ class VersionCheck:
 
 
 class PartitionQueue:
-    """The commands on the partitions with one home, which is `partition`."""
+    """The commands for one home: the partitions that always share replicas and leader. `partition` is the first."""
 
     __slots__ = ("batch", "is_alone", "is_ready", "last", "partition", "singles_count", "waiting")
 
     def __init__(self, partition: int) -> None:
         self.partition = partition
         self.is_ready = False
-        """Whether it starts its next version check at the end of this turn."""
+        """Whether the queue starts its next version check at the end of this turn."""
         self.waiting: list[Job] = []
         self.batch: CommandBatch | None = None
         """The commands whose version check is under way."""
         self.is_alone = False
         """Whether the next batch takes no commands on other partitions."""
         self.singles_count = 0
-        """How many of the next rehearsals run only one command, because a write was too long for a proposal."""
+        """In a linearizable database: how many of the next batches run only one command each, because a combined write
+        was too long for a Paxos proposal."""
         self.last: WriteBatch | None = None
         """The last write that needed other nodes."""
 
     def take_unlike(self, default: Quorums) -> list[Job]:
-        """Leave only the first commands, of which all or none ask for other regions. Returns the others."""
+        """Cut the queue before the first command that differs from its head in waiting for other regions.
+
+        Returns the commands that were removed.
+        """
         jobs = self.waiting
         is_far = _asks_for_regions(jobs[0], default)
         for place in range(1, len(jobs)):
@@ -313,7 +323,7 @@ class PartitionQueue:
 
 
 def queues_of_shards(ring: Ring) -> list[PartitionQueue]:
-    """Return new queues for all partitions. Those of a shard share one, so that it has one batch at a time."""
+    """Return new queues for all partitions. A shard's partitions share one queue, so it runs one batch at a time."""
     queues = queues_of(ring.layout)
     for group, partitions in ring.deciding.items():
         for partition in partitions:
@@ -322,7 +332,7 @@ def queues_of_shards(ring: Ring) -> list[PartitionQueue]:
 
 
 def queues_of(layout: Layout) -> list[PartitionQueue]:
-    """Return a queue for each partition. Those with the same home share one."""
+    """Return a queue for each partition. Partitions with the same home share one queue."""
     queues: list[PartitionQueue] = []
     for partition in range(layout.count):
         home = layout.home(partition)

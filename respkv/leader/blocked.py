@@ -1,27 +1,29 @@
 """Commands that wait at the leader of their keys. Pure.
 
-Some wait until a key holds something: BLPOP and the like. They are in the `WaitList`. Others have not run yet, because
-a command with keys of several partitions has reserved their key for a moment. They are held in the order of their
-arrival, and that may include a BLPOP that has not looked at its keys.
+A *wait* is a blocking command, such as BLPOP, that has found nothing and waits until a key holds something. Waits are
+in the `WaitList`. A *held* command has not run yet, because a command with keys in several partitions has briefly
+reserved its key. Commands are held in the order of their arrival, and may include a BLPOP that has not checked its keys
+yet.
 
-Rule 1: Waiting commands are served in the order in which they began to wait. Repeated waits (rule 3) arrive in any
-order. So a new leader collects them before it serves any: until all nodes see it as the leader, and a moment longer. A
-wait that is being renewed keeps its place for such a moment.
-Rule 2: Only the leader ends a wait, because it may have taken an element for it already.
-Rule 3: A leader ends a wait with AGAIN after some time, and with ELSEWHERE when another node may lead the key. The node
-of the client then repeats it, unless the client is gone. So no wait is forgotten.
+Rule 1: Waits are served in the order in which their clients began to wait. Retried waits (rule 3) arrive in any order.
+So a new leader *collects* them before it serves any: until all nodes see it as the leader, and a little longer. A wait
+that is being renewed keeps its place for the same short time (`COLLECT_S`).
+Rule 2: Only the leader ends a wait, because the leader may already have popped an element for it.
+Rule 3: A leader ends a wait with AGAIN after some time, and with ELSEWHERE when another node may lead the key. The
+client's node then retries the wait, unless the client is gone. So no wait is forgotten.
 Rule 4: A reservation ends after a timeout, because the node that made it may have died, or may send the release to a
 new leader.
-Rule 5: Several commands like LMOVE can move elements of one key at the same time. Each reserves its own. They join only
-as long as no other command waits for the key. `offers` has the rules for pops that wait at several leaders.
-Rule 6: A script that takes long reserves all of its group. Otherwise a pipeline's command on a free key
-would overtake the one before it.
-Rule 7: The node of a long script's client learns the token from the leader's reply, and claims the reservation with
-it. If that reply is lost, nobody can release the keys. So an unclaimed reservation ends once the reply has failed or is
-overdue. The held commands of that node fail then, because the script may have been sent before them.
-Rule 8: A held command fails when its time is up, however long the reservation lasts.
-Rule 9: After a write, at most one reader of each line (see `wait_list`) runs in vain. So a read of a stream may return
-nothing only if the stream has nothing for its line, whatever its COUNT is.
+Rule 5: Several commands like LMOVE can move elements of one key at the same time. Each reserves its own element.
+Further moves join only as long as no other command waits for the key. `offers` has the rules for pops that wait at
+several leaders.
+Rule 6: In a linearizable database, a long-running script reserves its whole group (the database or shard). Otherwise a
+pipelined command on a free key would overtake the command before it.
+Rule 7: The node that runs a long script learns the reservation's token from the leader's reply, and claims the
+reservation with it. If that reply is lost, nobody can release the keys. So an unclaimed reservation ends once the reply
+has failed or is overdue. The held commands from that node then fail, because the script may have been sent before them.
+Rule 8: A held command fails at its deadline, however long the reservation lasts.
+Rule 9: After a write, the readers of a line (see `wait_list`) run only until one finds nothing. So a stream read must
+return nothing only if the stream has nothing for its whole line, whatever its COUNT is.
 """
 
 from __future__ import annotations
@@ -61,18 +63,19 @@ from respkv.transport.turn import Turn
 from respkv.versions.records import LIST, STREAM
 
 WAIT_MAX_S: Final = 10.0
-"""After this time a leader ends a wait, and the node of the client repeats it."""
+"""After this time a leader ends a wait, and the client's node retries it."""
 LOOK_S: Final = 0.1
-"""How often a leader looks whether the streams of XREADGROUP still exist. FLUSHALL and a plain SET do not run here."""
+"""How often a leader checks that the streams of blocked XREADGROUP commands still exist. It has to poll, because
+FLUSHALL and a plain SET bypass the leader."""
 COLLECT_S: Final = 0.4
-"""How long a leader waits for the repetition of waits that are on their way."""
+"""How long a leader waits for retried waits that may still be in transit."""
 CLAIM_S: Final = 1.0
 """How long after the deadline of a long script its reservation can still be claimed (rule 7)."""
 _RESERVED: Final = QuorumTimeoutError("another command or a script has reserved the key for too long; nothing was done")
 
 
 def _has_failed(job: Job) -> bool:
-    """Return whether an error has replaced the reply. A broken link proves nothing: the claim may be on its way."""
+    """Return whether an error has replaced the reply. A broken link does not count: the claim may be in transit."""
     return job.reply.startswith(b"-")
 
 
@@ -90,14 +93,14 @@ class BlockedCommands:
         taking: frozenset[bytes],
         home_of: Callable[[bytes], int],
     ) -> None:
-        """`execute` runs a command now. `resume` runs commands before those that have arrived after them.
+        """`execute` runs a command now. `resume` runs commands ahead of those that have arrived after them.
 
-        `taking` names the commands that write, but give nothing to those that wait. Otherwise each of a thousand
-        consumers would make all others look again.
+        `taking` names the write commands that can never unblock another command, so they wake nobody. Otherwise each of
+        a thousand consumers would make all others check again.
         """
         self._taking = taking
         self._home_of = home_of
-        """Returns the same for all keys of a group."""
+        """Returns the same number for all keys of one linearizable database or shard."""
         self._turn = turn
         self._keyspace = keyspace
         self._reservations = reservations
@@ -106,26 +109,26 @@ class BlockedCommands:
         self._waits = WaitList()
         self._offers = Offers(turn=turn, keyspace=keyspace, reservations=reservations)
         self._look_at = math.inf
-        """When to look for the keys of those that need them."""
+        """When to check next that the streams of blocked XREADGROUP commands still exist."""
         self._collecting: dict[bytes, float] = {}
-        """Keys whose waits are being collected, and until when."""
+        """Keys whose waits are being collected but not served yet, and until when."""
         self._disputed: frozenset[int] = frozenset()
         """Partitions that this node has taken over, while other nodes may still have waits at the former leader."""
         self._lost_until = {False: 0.0, True: 0.0}
-        """Until when the nodes that have returned may send the waits that they had at another leader. By whether the
-        database is linearizable."""
+        """Until when nodes that are reachable again may still resend the waits that they had at another leader. The key
+        is whether the database is linearizable."""
         self._held: list[Job] = []
-        """Commands whose keys are reserved, and those behind them."""
+        """Commands whose keys are reserved, and later commands that share a key with them."""
         self._held_keys: set[bytes] = set()
-        """All keys of these commands."""
+        """All keys of the commands in `_held`."""
         self._held_due = math.inf
-        """When to look for those whose time is up."""
+        """When to check next for held commands whose deadline has passed."""
         self._unclaimed: dict[bytes, Job] = {}
         """The long scripts whose reservations have not been claimed, by token."""
         self._script_nodes: dict[bytes, NodeId] = {}
-        """The nodes that run the others, as far as they have sent their claims directly."""
+        """By token, the node that runs each claimed long script. Known only if the claim was not forwarded."""
         self._is_released = False
-        """Whether a reservation has ended, so that the held commands can go on."""
+        """Whether a reservation has ended, so that the held commands can continue."""
 
     def __len__(self) -> int:
         """Return the number of clients that wait for an element."""
@@ -140,7 +143,7 @@ class BlockedCommands:
         return key in self._reservations.reserved or key in self._held_keys
 
     def dispute(self, partitions: frozenset[int]) -> None:
-        """Collect the waits for these partitions, and no longer those for others (rule 1)."""
+        """Set the partitions whose leader is disputed. Their waits are collected, but not served (rule 1)."""
         self._disputed = partitions
         for key, until in self._collecting.items():
             if self._keyspace.partition(key) in partitions:
@@ -149,7 +152,7 @@ class BlockedCommands:
                 self._collecting[key] = self._turn.now
 
     def expect_lost(self, *, until: float, in_linearizable: bool) -> None:
-        """Collect the waits for a key until this time if one of them has lost its leader (rule 1)."""
+        """Set until when a key's waits are collected but not served, if one of them has lost its leader (rule 1)."""
         for key, former in self._collecting.items():
             if is_linearizable(key) == in_linearizable and (
                 former < until or former == self._lost_until[in_linearizable]
@@ -158,9 +161,10 @@ class BlockedCommands:
         self._lost_until[in_linearizable] = until
 
     def give_up(self, jobs: list[Job], error: ClientError) -> None:
-        """Reply to commands that have done nothing.
+        """Fail commands that have not run.
 
-        After a timeout, waits are repeated instead, and later ones wait for that.
+        After a timeout, a wait is sent back for a retry instead, and later waits on its keys are not served before the
+        retry can arrive.
         """
         for job in jobs:
             if job.words[0] == WAIT and isinstance(error, QuorumTimeoutError):
@@ -173,7 +177,7 @@ class BlockedCommands:
                 job.fail(error)
 
     def holds(self, job: Job) -> bool:
-        """Keep a command here if it has to wait for a reservation or for older waits. Returns whether it has to."""
+        """Keep a command here if it must wait for a reservation or for older waits. Returns whether it must not run."""
         if job.words[0] == WAIT and self._is_queued(job):
             return True
         reserved, held_keys = self._reservations.reserved, self._held_keys
@@ -206,7 +210,7 @@ class BlockedCommands:
         return True
 
     def _first_in_group(self, key: bytes, others: Iterable[bytes]) -> list[bytes]:
-        """Return the first of some other keys that has the same group as a key, or nothing."""
+        """Return the first of `others` that is in the same database or shard as `key`, as a list of at most one."""
         home = self._home_of(key)
         for other in others:
             if self._home_of(other) == home:
@@ -214,21 +218,21 @@ class BlockedCommands:
         return []
 
     def _is_behind_offers(self, wait: Wait, key: bytes) -> bool:
-        """Return whether a new wait finds nothing, because all elements are offered (`offers`, rules 4 and 5)."""
+        """Return whether a new wait finds nothing, because all elements are offered to others (see `offers`)."""
         is_certain = wait.milliseconds > 0 or len(self._waits.on(key)) > 0
         return is_certain and wait.kind == LIST and self._offers.spare_count(key) == 0
 
     def _is_queued(self, job: Job) -> bool:
-        """Let a wait begin without looking at its keys if older ones may still arrive (rule 1).
+        """Block a wait without checking its keys, if older waits may still arrive and must be served first (rule 1).
 
-        Returns whether they may.
+        Returns whether it was blocked.
         """
         self._reservations.follow(has_waits=True)
         wait = decode_wait(job.words[1])
-        # It may be listed already, if it was renewed or the link was broken.
+        # The wait may be listed already, if it was renewed or the link was broken.
         self._waits.discard(wait.token)
         if self._keyspace.rules.is_linearizable and not wait.milliseconds and not wait.is_renewed:
-            return False  # Its nil has to be confirmed now.
+            return False  # It does not block, and a majority has to confirm its nil reply now.
         is_disputed = job.partition in self._disputed
         if wait.has_lost_leader or is_disputed:
             wait = msgspec.structs.replace(wait, has_lost_leader=False)
@@ -249,12 +253,12 @@ class BlockedCommands:
         return False
 
     def _may_join(self, job: Job) -> bool:
-        """Return whether a command may use reserved keys: it has reserved them itself, or all of them move elements."""
+        """Return whether a command may use reserved keys: it owns the reservation, or it and all owners are moves."""
         words, key = job.words, job.keys[0]
         if words[0] == ISOLATE:
             keys, reserved = job.keys, self._reservations.reserved
             if self._keyspace.rules.is_linearizable:
-                keys = self._first_in_group(key, reserved) or keys  # Rule 6.
+                keys = self._first_in_group(key, reserved) or keys  # A long script reserves its whole group (rule 6).
             return all(reserved.get(each, {}).keys() == {words[-3]} for each in keys)
         if words[0] == WAIT:
             words = next(iter(decode_wait(words[1]).commands.values()))
@@ -268,9 +272,9 @@ class BlockedCommands:
         return self._may_join(waiting.job)
 
     def after(self, job: Job) -> list[Job]:
-        """Let a command begin to wait if it has found nothing.
+        """Handle a command that has just run: block it if it is a wait that has found nothing.
 
-        Otherwise return the waiting commands that have ended because of it.
+        Otherwise serve the waits that it has unblocked, and return them.
         """
         self._follow_claims(job)
         if job.words[0] == WAIT and job.reply in NOTHING:
@@ -289,7 +293,7 @@ class BlockedCommands:
         elif job.reply.startswith(b":") and self._offers.is_push_behind(job.words):
             job.reply = integer(max(self._offers.spare_count(job.keys[0]), len(job.words) - 2))
         if job.words[0] == ISOLATE and job.words[-1] in {BUSY, BUSY_FUNCTION}:
-            # Those that wait already get the error, too.
+            # The commands that are already held get -BUSY too.
             self._is_released = True
         ready = [key for key in changed if self._waits.has(key)]
         for key in ready:
@@ -299,14 +303,14 @@ class BlockedCommands:
         return served
 
     def _after_nothing(self, job: Job, wait: Wait) -> None:
-        """Let a command begin to wait, or end it if it only wanted to look."""
+        """Block a wait that has found nothing, or reply AGAIN if it was only a non-blocking check."""
         if wait.milliseconds or wait.is_renewed:
             self._begin(job, wait)
         else:
             job.reply = AGAIN
 
     def _run_early_takes(self, key: bytes) -> list[Job]:
-        """Run and return the takes whose turn has come (`offers`, rule 3)."""
+        """Run and return the pops that were held until the earlier offers of their key had ended (see `offers`)."""
         takes: list[Job] = []
         while (take := self._offers.next_take(key)) is not None:
             if take.is_wanted() and self._turn.now < take.write_by:
@@ -318,7 +322,10 @@ class BlockedCommands:
         return takes
 
     def _serve_pops(self, key: bytes, served: list[Job]) -> list[bytes]:
-        """Add the pops and moves that a key ends to `served`. Returns the awaited keys that they may have changed."""
+        """Serve the pops and moves that wait for a key, and add them to `served`.
+
+        Returns other keys that they may have changed and that commands wait for.
+        """
         changed: list[bytes] = []
         for waiting in list(self._waits.on(key)):
             is_reserved = key in self._reservations.reserved
@@ -336,7 +343,7 @@ class BlockedCommands:
         return changed
 
     def _serve_readers(self, key: bytes, served: list[Job]) -> None:
-        """Add the readers that a stream ends to `served` (rule 9)."""
+        """Serve the readers that wait for a stream, line by line, and add them to `served` (rule 9)."""
         for line in self._waits.lines(key):
             if not line[0].wait.needs_keys and self._keyspace.kind(key) != STREAM:
                 continue
@@ -368,9 +375,10 @@ class BlockedCommands:
                 self._script_nodes[token] = job.source()
 
     def after_deputy(self, jobs: list[Job]) -> list[Job]:
-        """Follow commands that another replica has run: those that found nothing begin to wait here.
+        """Handle commands that another replica (the deputy) has run while this leader was catching up.
 
-        Returns those that have ended. Waits for their keys have to run again.
+        Waits that found nothing there are blocked here. Waits for keys that the commands have written run again.
+        Returns the commands that have ended.
         """
         for job in jobs:
             if job.words[0] == WAIT and job.reply == AGAIN:
@@ -385,7 +393,7 @@ class BlockedCommands:
         return ended
 
     def end_reservations_of(self, node: NodeId) -> None:
-        """End the reservations of a node whose process has ended. The tokens that it has made begin with its id."""
+        """End the reservations of a node whose process has ended. A node's tokens begin with its id."""
         self._reservations.shorten(
             lambda _, token: token.startswith(node.encode()) or self._script_nodes.get(token) == node,
             until=self._turn.now,
@@ -396,7 +404,7 @@ class BlockedCommands:
         return self._note_released([token], self._reservations.release_token(token))
 
     def _release(self, is_over: Callable[[bytes, float], bool]) -> list[bytes]:
-        """End some reservations, given their tokens and ends. Returns the keys that nobody has reserved any more."""
+        """End the reservations for which `is_over(token, end)` holds. Returns the keys that are now free."""
         tokens, freed = self._reservations.release(is_over)
         return self._note_released(tokens, freed)
 
@@ -416,7 +424,7 @@ class BlockedCommands:
 
     def _serve(self, waiting: Waiter, key: bytes) -> bool:
         """Run a waiting command on a key that holds something now. Returns whether that has ended the wait."""
-        assert key not in self._collecting  # Rule 1.
+        assert key not in self._collecting  # Rule 1: an older wait may still arrive.
         assert not waiting.is_away  # Rule 3: it was answered already, so its element would be lost.
         job, wait = waiting.job, waiting.wait
         if not job.is_wanted():
@@ -447,7 +455,7 @@ class BlockedCommands:
         return [waiting.job]
 
     def end_run(self) -> None:
-        """Let the held commands go on after a reservation has ended."""
+        """Resume the held commands if a reservation has ended."""
         if self._is_released:
             self._is_released = False
             held, self._held = self._held, []
@@ -473,7 +481,9 @@ class BlockedCommands:
         return self._turn.now if _has_failed(job) else job.write_by + CLAIM_S
 
     def expire(self) -> None:
-        assert self._reservations.reserved or self._is_released or not self._held  # Rule 4.
+        assert (
+            self._reservations.reserved or self._is_released or not self._held
+        )  # Rule 4: a timeout frees each held command.
         now = self._turn.now
         freed = {key for key, until in self._collecting.items() if until <= now}
         for key in freed:
@@ -497,7 +507,7 @@ class BlockedCommands:
         self.end_run()
 
     def _fail_held(self, jobs: list[Job]) -> None:
-        """End some held commands. Others may have been held only because they share a key with these."""
+        """Fail some held commands. Commands that were held only because they share a key with them can then resume."""
         failed = set(jobs)
         self._held = [job for job in self._held if job not in failed]
         if self._held_keys != {key for job in self._held for key in job.keys}:
@@ -515,7 +525,7 @@ class BlockedCommands:
             self._waits.set_due(waiting, self._turn.now + LOOK_S)
             return
         if is_linearizable(waiting.job.keys[0]) and not waiting.wait.is_renewed:
-            # Another leader may have got elements meanwhile, so it runs once more.
+            # Another leader may have received elements meanwhile, so the wait runs once more.
             self._run_again([waiting])
             return
         self._let_go(waiting, comes_back=waiting.wait.is_renewed)
@@ -523,7 +533,7 @@ class BlockedCommands:
         waiting.job.finish()
 
     def _is_kept(self, key: bytes) -> bool:
-        """Return whether the elements of a key are kept for a wait that is away."""
+        """Return whether the elements of a key are kept for an older wait that is being retried (`is_away`)."""
         pops = self._waits.on(key)
         return len(pops) > 0 and pops[0].is_away
 
@@ -536,7 +546,7 @@ class BlockedCommands:
             self._waits.discard(waiting.wait.token)
 
     def _look(self) -> None:
-        """Run the commands again whose streams are gone."""
+        """Rerun the blocked XREADGROUP commands whose streams are gone, so that they fail."""
         keyspace, keys = self._keyspace, self._waits.needed_streams()
         self._look_at = self._turn.now + LOOK_S if keys else math.inf
         gone = [key for key in keys if keyspace.has_loaded([key]) and keyspace.kind(key) != STREAM]
@@ -556,14 +566,14 @@ class BlockedCommands:
         self._resume([each.job for each in sorted(waiting) if each.job.is_wanted()])
 
     def end_all(self, is_meant: Callable[[bytes], bool]) -> None:
-        """End the waits and reservations for some keys. Their clients repeat the waits."""
+        """End the waits and reservations of the keys for which `is_meant` holds. The clients' nodes retry the waits."""
         self._reservations.shorten(lambda key, _: is_meant(key), until=self._turn.now)
         self.follow_leaders(lambda key: not is_meant(key))
 
     def follow_leaders(self, leads: Callable[[bytes], bool]) -> None:
         """End the waits for keys that other nodes lead now.
 
-        Also end those whose link has broken: it may be open again when they are served.
+        Also end the waits whose link has broken, because the link may be open again by the time they would be served.
         """
         for waiting in [each for each in self._waits if not (leads(each.job.keys[0]) and each.job.is_wanted())]:
             for job in self._end(waiting, ELSEWHERE):

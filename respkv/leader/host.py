@@ -11,13 +11,14 @@ from respkv.leader.script_cache import Scripts
 
 
 class CommandHost(Host):
-    """The leader, or the node that runs a command on copies."""
+    """The `Host` of a command that runs on the leader, or on copies of its keys at another node."""
 
     def __init__(self, *, place_in: Callable[[int], int], reservations: Reservations) -> None:
         self._place_in = place_in
         self.reservations = reservations
         self.scripts: Scripts
-        """Set by the owner, because scripts call back into the node. Copies have none unless a thread uses them."""
+        """Set by the owner, because scripts call back into the node. A host for copies has it only if a script runs on
+        them in a thread."""
 
     def place_in(self, partition: int) -> int:
         return self._place_in(partition)
@@ -34,9 +35,9 @@ def scripts_in(db: Keyspace) -> Scripts:
 
 
 def unchecked(db: Keyspace, further: list[bytes]) -> list[bytes]:
-    """Return those of a command's undeclared keys that need a version check, and so a restart (see `summaries`).
+    """Return the undeclared keys of a command that need a version check, and so a restart (see `summaries`).
 
-    In a linearizable database all of them do, because the leader must first delete those that have expired.
+    In a linearizable database all of them do, because the leader must first delete the expired ones.
     """
     return further if db.rules.is_linearizable else [key for key in further if key not in db.known]
 

@@ -14,17 +14,18 @@ from respkv.leader.internal_names import INSIDE, PATCH
 from respkv.transport.bounds import LONG_BYTES
 
 RESTARTS_MAX: Final = 10
-"""How often a script starts again because it uses further keys. It might invent new names for ever. Then it sees what
-this node holds."""
+"""How often a script is restarted because it uses undeclared keys. It might invent new names forever, so after this it
+sees this node's copies without a version check."""
 JOINED_MAX: Final = 64
-"""How many calls one job can have. The leader runs them without a pause."""
+"""How many pipelined calls one job can have. The leader runs them without a pause."""
 NO_ITEMS: Final[list[Any]] = []
-"""Stands for a list that most jobs do not need. Nobody changes it. Three new lists for each command would take
-longer."""
+"""A shared empty list for fields that most jobs do not need, which saves three allocations per command. Never change
+it."""
 LONG_PATCH_S: Final = 10.0
-"""A script may have changed hundreds of thousands of elements. Its leader and each replica write them in one turn."""
+"""The extra timeout for writing the changes of a long script. It may have changed hundreds of thousands of elements,
+which the leader and each replica write in one turn."""
 HOPS_MAX: Final = 3
-"""How often a command is passed on while nodes disagree about the leader. The last one runs it or refuses it."""
+"""How often a command is forwarded while nodes disagree about the leader. The last node runs it or refuses it."""
 _TOO_LONG: Final = ClientError(
     "the command was carried out, but the replies of its pipeline are longer than client-output-buffer-limit allows; "
     "read less at a time"
@@ -38,17 +39,17 @@ def is_deletion(words: list[bytes]) -> bool:
 
 
 class Sender:
-    """A node that has sent commands to their leader.
+    """A node that has forwarded commands to their leader.
 
-    If it is a replica of their keys, it has told what it holds of them.
+    If it is a replica of their keys, it has also sent the versions that it holds (`Job.sender_version`).
     """
 
     __slots__ = ("epoch", "node", "told_after")
 
     def __init__(self, node: NodeId, *, epoch: int, told_after: float) -> None:
-        """`epoch` is that of its ring.
+        """`epoch` is the epoch of the sender's ring.
 
-        `told_after` is the earliest time at which it can have read its copies, by the leader's clock.
+        `told_after` is the earliest time at which the sender can have read its versions, by the leader's clock.
         """
         self.node = node
         self.epoch = epoch
@@ -101,48 +102,49 @@ class Job:
         resp: int,
         quorum: Quorums | None,
     ) -> None:
-        """`keys` are together: they have the same home (see `placement.layout`)."""
+        """All `keys` must have the same home, and so the same leader (see `placement.layout`)."""
         self.run = run
         self.words = words
         self.keys = keys
         self.partition = 0
-        """The partition of its first key. Set on the way to their leader."""
+        """The partition of the first key. Set when the job is routed to the leader."""
         self.is_write = is_write
         self.is_blind = is_blind
-        """Whether it writes without reading, as SET does. It runs even if too few replicas answer."""
+        """Whether the command writes without reading, as SET does. It then runs even if the version check fails."""
         self.resp = resp
         self.quorum = quorum
         self.seen: bytes | None = None
-        """What the client has read of a key that keeps siblings, and replaces."""
+        """For a key that keeps siblings: the causal context that the client has read, and that this write replaces."""
         self.write_by = math.inf
-        """From this time on the command does nothing: its client may have been told that it timed out."""
+        """The deadline. From then on the command must do nothing, because its client may have been told that it timed
+        out."""
         self.held_since = 0.0
-        """When it began to wait for a leader that is suspected to be away."""
+        """When the job began to wait for a leader that is suspected to be down."""
         self.hops_count = 0
-        """How many nodes have passed it on to the next one."""
+        """How many nodes have forwarded the job."""
         self.sender: Sender | None = None
         self.sender_version = b""
         """The identity of the record that the sender held of the first key."""
         self.script = b""
-        """The SHA1 of a script that this node has to get from others first."""
+        """The SHA1 of a script that this node has to fetch from other nodes first."""
         self.sought: list[bytes] = NO_ITEMS
-        """All for which it has asked them. A transaction can have several scripts."""
+        """The SHA1s of all scripts that other nodes were already asked for. A transaction can have several."""
         self.restarts_left = RESTARTS_MAX
         self.reply = b""
         self.has_replaced = False
         self.events: list[Event | Message] = NO_ITEMS
-        """What it has published, and what it has done to its keys, if keyspace notifications are on."""
+        """The messages that the command has published, and its keyspace events if notifications are on."""
         self.joined: list[list[bytes]] = NO_ITEMS
-        """What stands behind the key in each call, if there are several. `words` are those of the first one."""
+        """If the job has several calls: the arguments after the key, for each call. `words` is the first call."""
         self.parts: list[Job] = NO_ITEMS
-        """The jobs into which it was split."""
+        """The jobs into which this job was split."""
         self.parts_left = self.room_bytes = 0
-        """How many of them have not ended, and how long their replies may still be."""
+        """How many parts have not ended, and how many more bytes their replies may take."""
         self.last: Any = None
         """The write that the reply waits for, or the node that the command was sent to."""
 
     def join(self, words: list[bytes]) -> bool:
-        """Add a call. Returns whether this is the same command on the same key, and there is room."""
+        """Add a call if it is the same command on the same key, and there is room. Returns whether it was added."""
         if words[1] != self.words[1] or words[0] != self.words[0] or len(self.joined) >= JOINED_MAX:
             return False
         if not self.joined:
@@ -160,9 +162,9 @@ class Job:
         return max(len(self.joined), 1)
 
     def split(self, replies: list[bytes], *, bytes_max: int) -> list[Job]:
-        """Return a job for each call, because they cannot run without a pause.
+        """Return a job for each call, because the calls cannot all run without a pause.
 
-        The first ones have run and have these replies.
+        The first calls have already run, and get `replies`.
         """
         calls: list[Job] = [_Call(self, words) for words in self.calls()]
         for call, reply in zip(calls, replies, strict=False):
@@ -178,7 +180,7 @@ class Job:
         self.room_bytes -= len(part.reply)
         if not self.parts_left:
             self.reply, self.last = b"".join([each.reply for each in self.parts]), part.last
-            self.parts = NO_ITEMS  # They refer to this job.
+            self.parts = NO_ITEMS  # Break the reference cycle.
             self.finish()
 
     def refuse(self, error: ClientError) -> None:
@@ -199,7 +201,7 @@ class Job:
         return True
 
     def source(self) -> NodeId:
-        """Return the node that has sent the command here, or "" if it is one of this node."""
+        """Return the node that has sent the command here, or "" if it comes from this node."""
         return ""
 
 

@@ -1,4 +1,4 @@
-"""The names of all keys of a database that is together, for KEYS and the like in scripts and transactions. Pure.
+"""Lists the keys of a single-leader database, for KEYS and the like in scripts and transactions. Pure.
 
 The leader lists its own copy, without a version check. If that copy may be incomplete or is too large for one turn, the
 script runs in a thread, on names that a read quorum has listed (see `engine.plans.script_thread`).
@@ -81,7 +81,7 @@ class HeldNames:
 
 
 class ListedNames:
-    """The keys as a script in a thread sees them: the listed ones, and its copies of those that it uses."""
+    """The keys as a script in a thread sees them: a listing, corrected by its copies of the keys that it uses."""
 
     def __init__(self, layout: Layout, listing: bytes | None) -> None:
         """`listing` is the reply to `KEYS *`, or None if it was not asked for."""
@@ -91,7 +91,7 @@ class ListedNames:
         """Whether the script has to start again with a listing."""
         self._names: dict[int, dict[bytes, None]] = {}
         self._used_count = 0
-        """How many keys of `db.asked` are in `_names`. That list only grows."""
+        """How many keys of `db.asked` are already in `_names`. `db.asked` only grows."""
 
     def check(self, db: Keyspace, *, lists_all: bool) -> None:
         if self._listing is None:

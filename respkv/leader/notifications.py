@@ -1,12 +1,13 @@
 """Keyspace notifications: messages about what commands do to keys (`notify-keyspace-events`). Pure.
 
 The leader of a key runs the commands on it, and publishes their events once the changes have a quorum. Subscribers on
-all nodes get them.
+all nodes get them. An event is *chosen* if `notify-keyspace-events` enables its class.
 
-Rule 1: A blind write, such as SET, runs on the leader only if one of its own events is chosen.
-Rule 2: Otherwise it may replace a value that has expired before the leader has removed it. The leader publishes the end
-of that value when it merges the write, so that it is neither lost nor published twice.
-Rule 3: A key expires in every region, so only the first live one publishes `expired`.
+Rule 1: A blind write, such as SET, normally bypasses the leader. It runs on the leader only if one of its own events is
+chosen.
+Rule 2: A write that bypasses the leader may replace an expired value before the leader has removed it. The leader
+publishes that expiry when it merges the write, so that the event is neither lost nor published twice.
+Rule 3: A key expires in every region, so only the first live region publishes `expired`.
 """
 
 from __future__ import annotations
@@ -52,20 +53,18 @@ _CLASSES: Final = {
 }
 CLASS_OF: Final = {event: letter for letter, events in _CLASSES.items() for event in events.split()}
 _OF_COMMANDS: Final = frozenset(_CLASSES) - {"x", "e"}
-"""The classes of which a command can have events if its keys have not expired."""
+"""The event classes that a command can cause by itself: all except expiry and eviction."""
 _REPLACING: Final = frozenset(("rename_to", "copy_to", "move_to", "restore"))
-"""A key with such an event is `new` even if it existed, and that comes before all other events of the command."""
+"""A key with one of these events also gets `new` even if it existed, before all other events of the command."""
 
 
 @dataclass(frozen=True, slots=True)
 class KeyEvents:
-    """The events that a command declares. It also has `new` for a key that it creates, and `del` for one it removes."""
+    """The events that a command declares. Creating a key also causes `new`, and removing one causes `del`."""
 
     names: str | Callable[[list[bytes]], str]
-    """The event, or two: one for the first key and one for all others. Commas join several events of one key.
-
-    A function is given the words of the command.
-    """
+    """One event name, or two separated by a space: one for the first key and one for all others. Commas join several
+    events of one key. A function computes the names from the words of the command."""
     names_before: Callable[[Keyspace, list[bytes]], str] | None = None
     """Replaces `names` if they depend on what the key held before the command."""
     is_reversed: bool = False
@@ -77,7 +76,7 @@ class KeyEvents:
     even_unchanged: bool = False
     """Whether the first key has its event whenever it exists."""
     unless_reply: bytes | None = None
-    """The reply that tells that elements only got new versions, which no client sees."""
+    """A reply that suppresses the events: it means that elements only got new versions, which no client sees."""
     state: Callable[[Keyspace, list[bytes]], object] | None = None
     """Returns what clients see of the key. There is no event if the command leaves that as it was."""
     repeats: bool = False
@@ -88,7 +87,7 @@ _EXPIRY: Final = KeyEvents("expired", omits_del=True)
 
 
 class Notifications:
-    """Finds the events of commands, and publishes those of the chosen classes."""
+    """Finds the events of commands, and publishes the events of the enabled classes."""
 
     def __init__(
         self,
@@ -112,12 +111,12 @@ class Notifications:
         self._leads: list[bool] = []
         """For each partition whether this node leads it."""
         self._chosen: dict[str, bool] = {}
-        """What `_is_chosen` has found."""
+        """Caches the results of `_is_chosen`."""
         self.is_on = False
         self.leads_sets = self.leads_expiring_sets = False
-        """Whether a SET has to run on the leader of its key (rule 1): any, and one that has an expiry."""
+        """Whether a plain SET, and a SET with an expiry, must run on the leader so that it publishes their events."""
         self.reports_ends = False
-        """Whether events of expired keys are chosen (rule 2)."""
+        """Whether an event is enabled that an expiry can cause: `expired`, `hexpired` or `del` (rule 2)."""
         self._reports_removals = self._reports_commands = False
         """Whether `del` is chosen, and whether any of `_OF_COMMANDS` is."""
 
@@ -126,7 +125,7 @@ class Notifications:
         self._leads = [leader == me for leader in table.first_live]
 
     def apply_settings(self, settings: Settings) -> None:
-        """Take over `notify-keyspace-events`."""
+        """Apply `notify-keyspace-events`."""
         flags = settings.notify_keyspace_events.replace("A", USUAL_EVENTS)
         self.is_on = "K" in flags or "E" in flags
         self._flags, self._chosen = flags if self.is_on else "", {}
@@ -145,14 +144,14 @@ class Notifications:
         return is_chosen
 
     def needs_leader(self, declared: KeyEvents | None, words: list[bytes]) -> bool:
-        """Return whether a blind write has to run on the leader of its keys (rule 1)."""
+        """Return whether a blind write must run on the leader of its keys, because it has an enabled event."""
         if declared is None or not self._reports_commands:
             return False
         names = declared.names
         return self._is_chosen(names if isinstance(names, str) else names(words))
 
     def publish_overwritten(self) -> None:
-        """Publish the ends of the expired values that merged records have replaced (rule 2)."""
+        """Publish the expiry events of values that a merged record replaced before the leader removed them (rule 2)."""
         events: list[Event | Message] = []
         for partition, key, old, merged, new in self._store.take_overwritten():
             # The clock of the writer may be ahead.
@@ -170,7 +169,7 @@ class Notifications:
     def publish(self, events: Iterable[Event | Message]) -> None:
         """Publish events and messages whose changes have a quorum."""
         if self._store.overwritten:
-            self.publish_overwritten()  # They came first.
+            self.publish_overwritten()  # Those values expired before these events.
         flags, publish = self._flags, self._messages.publish
         for each in events:
             if len(each) == 3:
@@ -191,7 +190,7 @@ class Notifications:
         """Run a command, and add its events to those of the keyspace. `names` are its keys."""
         declared = _EXPIRY if words[0] == EXPIRED else self._events_of(words)
         if declared is None:
-            # The commands inside it are watched one by one.
+            # A script, a transaction or the like: the commands inside it are watched one by one.
             return run(db, words)
         if len(names) == 1 and declared is not _EXPIRY and not self._may_be_chosen(declared):
             key = names[0]
@@ -212,7 +211,7 @@ class Notifications:
             db.end_watch()
 
     def _may_be_chosen(self, declared: KeyEvents) -> bool:
-        """Return whether a command can have a chosen event, other than `del` and those of an expired key."""
+        """Return whether a command can have an enabled event, other than `del` and the events of an expired key."""
         if not self._reports_commands:
             return False
         names = declared.names
@@ -260,7 +259,7 @@ class Notifications:
 
 
 def _end_of(db: Keyspace, key: bytes) -> list[Event | Message]:
-    """Return the events that are still due for a key that does not exist."""
+    """Return the expiry events that are not published yet for a key that does not exist."""
     if db.has_expired(key):
         return [("expired", key)]
     return [("hexpired", key), ("del", key)] if hashes.has_only_expired_fields(db, key) else []

@@ -1,18 +1,20 @@
-"""Offer the elements of a list to several waiting clients at once. Pure.
+"""Offers the elements of a list to several blocked clients at once. Pure.
 
-A client whose keys have several leaders may take from only one of them. So a leader does not pop for it. It reserves
-the key, which is an *offer*, and the client's node answers with a pop (the *take*) or with a release. With one offer at
-a time, a list would deliver one element for each round trip.
+A client that blocks on keys with different leaders may pop from only one of them. So a leader does not pop for it. The
+leader reserves the key, which is an *offer*, and the client's node answers with a pop (the *take*) or with a release.
+With only one offer at a time, a list would deliver one element per round trip.
 
-Rule 1: Clients that take one element from the same end share the reservation of a list. Their tokens name that end.
-Releases before 0.7.0 neither write nor read it, and so make one offer at a time.
+Rule 1: Clients that pop one element from the same end share the reservation of a list. The suffix of their tokens names
+that end. Releases before 0.7.0 neither write nor read the suffix, and so make one offer at a time.
 Rule 2: A list has no more offers than elements.
 Rule 3: Takes run in the order of the offers, so the oldest client gets the first element. An earlier offer can stay
-open for longer than a request may take. So a take ends with AGAIN after a moment, keeps its offer, and is repeated.
-Rule 4: A push at the other end runs during the reservation, and its reply counts offered elements as taken. New waits
-begin during it, too. Any other command is held, and so is each command behind a held one.
-Rule 5: An offer may be declined. So a probe (see `engine.plans.probes`) counts a list whose elements are all offered as
-empty only if older clients wait there. Otherwise its client might pop from a later key while this list has an element.
+open for longer than a request may take. So a waiting take ends with AGAIN after `REPEAT_S`, keeps its offer, and is
+retried.
+Rule 4: A push at the other end runs during the reservation, and the length in its reply excludes the offered elements.
+New waits can begin during the reservation too. Any other command is held, and so is each command behind a held one.
+Rule 5: An offer may be declined. So a non-blocking probe (see `engine.plans.probes`) treats a list whose elements are
+all offered as empty only if older clients wait there. Otherwise its client might pop from a later key while this list
+has an element.
 """
 
 from __future__ import annotations
@@ -30,15 +32,15 @@ from respkv.versions.records import LIST, is_visible, kind_of
 
 FROM_LEFT: Final = b"/from-left"
 FROM_RIGHT: Final = b"/from-right"
-"""The endings of tokens that can share a reservation (rule 1). They are long, because scripts have random tokens."""
+"""The suffixes of tokens that can share a reservation. They are long, so that a script's random token cannot match."""
 OFFERS_MAX: Final = 64
 """The most offers of one list. A command that is held waits for all of them."""
 REPEAT_S: Final = 0.4
-"""How long a take waits before its node has to repeat it."""
+"""How long a take waits for earlier offers before its node has to retry it."""
 
 
 class Offers:
-    """The rules for shared reservations, and the takes that have arrived before their turn."""
+    """The rules for shared reservations, and the takes that wait for earlier offers to end."""
 
     def __init__(self, *, turn: Turn, keyspace: Keyspace, reservations: Reservations) -> None:
         self._turn = turn
@@ -63,7 +65,7 @@ class Offers:
         return self._length(key) - self._count(key)
 
     def is_push_behind(self, words: list[bytes]) -> bool:
-        """Return whether a command pushes at the other end of a list than the one whose elements are offered."""
+        """Return whether a command pushes at the end of a list that is opposite to the offered elements."""
         end = self._end(words[1]) if len(words) > 2 else b""
         return bool(end) and words[0].upper() == (b"RPUSH" if end == FROM_LEFT else b"LPUSH")
 
@@ -94,7 +96,7 @@ class Offers:
     # --- the order of takes (rule 3)
 
     def holds(self, take: Job) -> bool:
-        """Keep a take here if an earlier offer of its key is open. Returns whether there is one."""
+        """Hold a take while an earlier offer of its key is open. Returns whether it is held."""
         token = take.words[2]
         if token in self._early or not self._is_early(take):
             return False
@@ -120,7 +122,7 @@ class Offers:
         return due
 
     def expire(self) -> list[Job]:
-        """End the takes that have waited for long. Remove and return those whose earlier offers have timed out."""
+        """Reply AGAIN to takes that have waited too long. Remove and return those whose earlier offers timed out."""
         ready: list[Job] = []
         for token, (take, until) in list(self._early.items()):
             if not self._is_early(take):

@@ -1,13 +1,16 @@
-"""Begin new totals where a FLUSHALL could otherwise bring back old ones. Pure.
+"""Starts new counter totals where a FLUSHALL could otherwise bring back old increments. Pure.
 
-A flush only sets a stamp, and leaves no receipts (`elements.receipts`). It removes each total whose last increment is
-older. A leader that learns of it late goes on with its total, and so keeps all of that. Therefore leaders end their
-totals before: they continue as new actors, as after a restart.
+A counter is the sum of one running *total* for each actor that has incremented it. A flush only sets a stamp, and
+unlike DEL it does not record how much of each total it removed (`elements.receipts`). It removes each total whose last
+increment is older than the stamp. A leader that learns of the flush late keeps adding to its total, so all its earlier
+increments survive. Therefore leaders end their totals before a flush: they continue as new actors, as after a restart.
+That is a *renewal*.
 
-Rule 1: With several regions, a flush first asks all nodes to do so. Its flush stamp is later than their answers.
-Rule 2: A node also does so when it loses a region, or enough members for a quorum. They may flush without it.
-Rule 3: Each new actor adds a total to the numbers that stay, until a fold. So renewals have a minimum pause, except for
-a flush that leaves nothing on this node.
+Rule 1: With several regions, a flush first asks all nodes to renew. Its flush stamp is later than their answers.
+Rule 2: A node also renews when it loses contact with a region, or with enough members to form a quorum. Those nodes may
+flush without it.
+Rule 3: Each new actor adds a total to the surviving counters, until a fold sums up the totals of dead actors. So
+renewals are at least `PAUSE_S` apart, except for a flush that leaves nothing on this node.
 """
 
 from __future__ import annotations
@@ -29,14 +32,17 @@ from respkv.versions.clock import highest_credible
 
 PAUSE_S: Final = 10.0
 AWAY_MIN: Final = 2
-"""Fewer members have no quorum, by default."""
+"""With the default settings, fewer unreachable members than this cannot form a quorum of their own."""
 Database = Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)]
 RENEW: Final = RpcMethod("renew", argument=packed(list[Database]), answer=packed(int))
-"""The argument are the databases that are about to be flushed. The answer is the latest stamp of the former actor."""
+"""The argument is the databases that are about to be flushed. The answer is the latest stamp of the former actor."""
 
 
 def end_totals(coordinator: Coordinator, databases: Sequence[int]) -> Generator[Step, Any, None]:
-    """Prepare a flush by rule 1. A node that does not answer does not prevent it."""
+    """Before a flush with several regions, ask all nodes to continue as new actors, and advance the clock past them.
+
+    A node that does not answer does not prevent the flush.
+    """
     table = coordinator.table
     if table.has_regions:
         answers = yield RENEW.to(sorted(table.reachable | {coordinator.me}), list(databases))

@@ -30,7 +30,7 @@ class Reservations:
         """Whether any key is reserved or any command waits. Only then does `blocked` have to check each command."""
 
     def follow(self, *, has_waits: bool) -> None:
-        """Note whether commands wait."""
+        """Update `is_followed`, given whether any command waits."""
         self.is_followed = has_waits or bool(self.reserved)
 
     def reserve(self, key: bytes, token: bytes, *, seconds: float, moving: bytes | None = None) -> None:
@@ -39,7 +39,7 @@ class Reservations:
         self.is_followed = True
 
     def offer(self, keys: Iterable[bytes], token: bytes, *, seconds: float) -> None:
-        """Reserve the keys of the present command, a long script, until its node claims them (`blocked`, rule 7)."""
+        """Reserve the keys of the current command, a long script, until its node claims them (`blocked`, rule 7)."""
         self._offered = token
         for key in keys:
             self.reserve(key, token, seconds=seconds)
@@ -61,7 +61,7 @@ class Reservations:
         self.isolated.update(keys)
 
     def make_busy(self, keys: list[bytes], *, is_function: bool) -> None:
-        """Let commands on reserved keys get -BUSY instead of waiting."""
+        """Make commands on these reserved keys get -BUSY instead of waiting."""
         assert all(key in self.reserved for key in keys)
         self.busy.update(dict.fromkeys(keys, is_function))
 
@@ -70,12 +70,12 @@ class Reservations:
         return owners is not None and token in owners
 
     def extend(self, key: bytes, token: bytes, *, until: float) -> None:
-        """Let a reservation last at least until this time."""
+        """Make a reservation last at least until this time."""
         end, element = self.reserved[key][token]
         self.reserved[key][token] = max(end, until), element
 
     def moving(self, key: bytes) -> set[bytes | None]:
-        """Return the names of the elements that are moved out of a key, and None if the whole key is reserved."""
+        """Return the names of the elements being moved out of a key. The set has None if the whole key is reserved."""
         return {name for _, name in self.reserved.get(key, {}).values()}
 
     def shorten(self, is_orphaned: Callable[[bytes, bytes], bool], *, until: float) -> None:

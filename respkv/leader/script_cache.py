@@ -5,10 +5,10 @@ A text is identified by its SHA1. So a copy is never out of date, and it can com
 Rule 1: A node keeps the texts that it has run in a small file. Like the log, it may lack the last second after a power
 failure.
 Rule 2: A node that lacks a text asks all live nodes before it replies NOSCRIPT. So a node that is new, or was down,
-needs no copies first. It waits for other regions only if the text is that of a library, which no client would load
+need not copy the texts first. It waits for other regions only if the text is a library, which no client would load
 again, or is needed for a linearizable database.
-Rule 3: The shared config of the cluster says which libraries exist. Their texts are sent to all live nodes before it
-changes.
+Rule 3: The shared config of the cluster says which libraries exist. Their texts are sent to all live nodes before the
+config changes.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ RUNNING: Final = RpcMethod("running-functions", argument=NOTHING, answer=packed(
 KILL: Final = RpcMethod("kill-scripts", argument=RAW, answer=RAW)
 """The argument is ONE for functions, and ZERO for scripts."""
 OTHERS: Final = b":2\r\n"
-"""The answer to KILL if there are only functions instead of scripts, or the other way round."""
+"""The answer to KILL if only the other kind is running: functions instead of scripts, or the other way round."""
 LUA_BYTES_MAX: Final = 128 << 20
 """How much memory all scripts and their values may take."""
 HASHED_MAX: Final = 128
@@ -55,22 +55,21 @@ TEXT_BYTES_MAX: Final = 4 << 20
 """Beyond these limits, the least recently used texts are forgotten. Some clients write a new script for each call."""
 SAVE_INTERVAL_S: Final = 1.0
 SHORT_S: Final = 0.002
-"""Scripts that take less are not counted in `TURN_S`."""
+"""Scripts that run for less than this do not count toward `TURN_S`."""
 TURN_S: Final = 0.05
 """After scripts have run for this long in one turn, further ones wait for the next turn."""
 SCRIPT_S_MAX: Final = 0.1
 """After this time a script is undone, and runs again in a thread (see `engine.plans.script_thread`)."""
 FIXED_S_MAX: Final = 0.5
-"""How long a script may run that cannot run again or has large collections, and how long the text of a library."""
+"""The time limit of a script that cannot be restarted or uses large collections, and of loading a library."""
 SHOWN_MAX: Final = 128
 """FUNCTION STATS shows this many words of a running command, and this many bytes of each."""
 ABANDONED_S: Final = 60.0
-"""A script that has run for this long is ended if its client has left. The scripts of a transaction have this time
-together."""
+"""A script that has run for this long is ended if its client has left. The scripts of a transaction share this time."""
 LOG_LINES_MAX: Final = 1000
 LOG_LINE_BYTES_MAX: Final = 4096
-"""What scripts log waits in memory until the turn ends, or for a second if they run in a thread. The rest is
-dropped."""
+"""Limits on the log lines of scripts, which wait in memory until the turn ends, or for a second if the script runs in a
+thread. The excess is dropped."""
 LEVELS: Final = ("debug", "verbose", "notice", "warning")
 
 
@@ -94,17 +93,17 @@ class ScriptThread:
         self.is_function = words[0].upper().startswith(b"FCALL")
         self.is_killed = False
         self.kill_reason = ""
-        """The error for its client, unless a user has killed it."""
+        """The error for the script's client. Empty if a user has killed the script."""
         self.ended: Result[None] = Result()
         self._seconds = 0.0
 
     def clock(self) -> float:
-        """Tell the script the time, which passes only once it is killed."""
+        """Return the time as the script sees it. It advances only after `kill`, which makes the script time out."""
         self._seconds += self.is_killed
         return self._seconds
 
     def shown_words(self) -> list[bytes]:
-        """Return the command without most of what may be long."""
+        """Return the command, truncated for FUNCTION STATS."""
         return [word[:SHOWN_MAX] for word in self.words[:SHOWN_MAX]]
 
     def kill(self, *, reason: str = "") -> None:
@@ -118,7 +117,7 @@ class ScriptThread:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScriptNode:
-    """What scripts use of their node."""
+    """The parts of a node that scripts use."""
 
     redis_version: str
     settings: Settings
@@ -129,9 +128,9 @@ class ScriptNode:
     sketches: Sequence[object]
     """Not empty while hot keys are counted."""
     home_of: Callable[[bytes], int]
-    """Returns the same for all keys that are together."""
+    """Returns the same number for all keys that always have the same leader."""
     prefix_of_spread: Callable[[], bytes]
-    """Returns the prefix for a script that has no key yet. Only the spread database runs such scripts."""
+    """Returns the key prefix for a script that has no key yet. Only the distributed database runs such scripts."""
     names: KeyNames
     receivers: Callable[[int, bytes], int]
     """Returns how many clients receive a message to a channel of this kind."""
@@ -144,7 +143,7 @@ class ScriptNode:
     ask_node: Callable[[list[bytes], int, bytes], bytes]
     """Runs a command about the node, such as INFO, with this version of the protocol."""
     want_patches: Callable[[], bool]
-    """Returns whether all nodes know `patches`, and can copy large collections in sections."""
+    """Returns whether all nodes support `patches`, and can copy large collections in sections."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -153,7 +152,7 @@ class Peers:
 
     near: Callable[[], list[NodeId]]
     far: Callable[[], list[NodeId]]
-    """Those of other regions."""
+    """Returns the live nodes of other regions. `near` returns those of this region."""
     send: Callable[[Rpc, Callable[[NodeId, Any], None]], None]
     """Makes an RPC without waiting for its answers."""
 
@@ -171,7 +170,7 @@ class Texts:
         self.libraries: Mapping[str, bytes] = {}
         """The SHA1 of each library that exists. Their texts are never forgotten."""
         self.sought: list[bytes] = []
-        """The SHA1s for which the other nodes were asked before the command that runs now."""
+        """The SHA1s that the other nodes were already asked for on behalf of the current command."""
         self._is_saved = True
         self._save_at = 0.0
 
@@ -197,7 +196,7 @@ class Texts:
         return None if text is None else text.source
 
     def use(self, sha1: bytes) -> _Text:
-        """Return a text, and keep it longer. Raises NotReadyError if this node does not know it."""
+        """Return a text, and mark it as recently used. Raises NotReadyError if this node does not know it."""
         text = self._recent.get(sha1)
         if text is None:
             sha1 = sha1.lower()
@@ -233,7 +232,10 @@ class Texts:
     # --- other nodes
 
     def fetch(self, wanted: list[bytes], *, everywhere: bool = False) -> Steps:
-        """Ask the other nodes for the texts with these SHA1s, if this one lacks them (rule 2)."""
+        """Ask the other nodes for the texts with these SHA1s, if this node lacks them.
+
+        Waits for other regions only for a library, or if `everywhere` is set (rule 2).
+        """
         if lacking := self._lacking(wanted):
             yield from self._ask(self._peers.near(), lacking)
         lacking, far = self._lacking(lacking), self._peers.far()
@@ -265,9 +267,9 @@ class Texts:
         return OK
 
     def share(self, sources: list[bytes]) -> Steps:
-        """Keep texts here and on all live nodes.
+        """Store texts here and on all live nodes.
 
-        They are on the disk before anything that is saved later, such as a list of libraries.
+        They reach the disk before anything that is saved later, such as a list of libraries.
         """
         self._take_in(sources)
         self._write()
@@ -276,7 +278,7 @@ class Texts:
         return OK
 
     def hand_on(self) -> Steps:
-        """Send all texts to the live nodes, because this one stops. It may be the only one that knows those of EVAL."""
+        """Send all texts to the live nodes before this node stops. It may be the only one with the texts from EVAL."""
         sources = [text.source for text in (self._older | self._recent).values()]
         for part in frames.parts([len(source) for source in sources], bytes_max=MESSAGE_BYTES_MAX):
             if part:
@@ -314,7 +316,7 @@ class Texts:
     def restore(self, data: bytes) -> None:
         """Read the texts that an earlier process has saved.
 
-        A damaged file counts as empty, because other nodes have them, too.
+        A damaged file counts as empty, because other nodes have the texts too.
         """
         try:
             self._take_in(_SOURCES.decode(data) if data else [])
@@ -348,12 +350,11 @@ class Scripts:
         self._sha1s: dict[bytes, bytes] = {}
         """The SHA1s of recent short texts."""
         self.caller = b""
-        """The name and the rights of the user for whom scripts run now. Empty if there is nothing that the user may not
-        do."""
+        """The name and the permissions of the user whose scripts run now. Empty if the user may do everything."""
         self.is_monitored = False
-        """Whether the node for whose client scripts run now has clients that use MONITOR."""
+        """Whether any client uses MONITOR on the node that has sent the current script."""
         self.clock: Callable[[], float] = _no_time
-        """Tells how long a script has run. The process sets it. In the simulator, turns and scripts take no time."""
+        """The clock that times scripts. The server sets it. In the simulator, turns and scripts take no time."""
         self._timed_turn = 0
         self._spent_s = 0.0
         """How long scripts have run in the turn `_timed_turn`, without the short ones."""
@@ -364,19 +365,19 @@ class Scripts:
         self.may_restart = True
         """Whether a script may run again if it needs further keys. Within a transaction it may not."""
         self.transaction: Undo | None = None
-        """Can undo the transaction that is running. Scripts in it add the keys that they have not declared."""
+        """Can undo the running transaction. Its scripts add their undeclared keys to it."""
         self.allows_oom = False
         """Whether the script that began last has the flag allow-oom, and may add data although memory is full."""
         self.is_database_full = False
         """In a thread: whether the database was above its limit when the thread began."""
         self.has_restarted = False
-        """Whether the current script has started again so often that it must not do so again."""
+        """Whether the current script has used up its restarts."""
         self.changed_elsewhere: set[str] = set()
-        """The libraries that were loaded or deleted on another node since this one has changed them."""
+        """The libraries that were loaded or deleted on another node since this node last changed them."""
         self._loaded: dict[str, Library] | None = None
         """The libraries. None until a function is called, and after each change."""
         self._functions: dict[bytes, Script] = {}
-        """By name, in small letters."""
+        """The functions by lowercase name."""
 
     @property
     def interpreter(self) -> Interpreter:
@@ -394,14 +395,17 @@ class Scripts:
     # --- time
 
     def seconds_for(self, keys: list[bytes]) -> float:
-        """Return how long a script may run here. Copying a large collection for a thread takes long, too."""
+        """Return how long a script may run on the event loop before it moves to a thread or fails.
+
+        The limit is higher with large collections, because copying them for a thread takes long too.
+        """
         for key in keys:
             if self.node.elements.is_divided(key):
                 return FIXED_S_MAX
         return SCRIPT_S_MAX if self.may_restart else FIXED_S_MAX
 
     def note_time(self, script: Script, seconds: float) -> None:
-        """Note how long a script has run, and log it if the node has served nobody else for long."""
+        """Note how long a script has run, and log a warning if it has blocked the node for long."""
         self._last_s = seconds
         if seconds > SHORT_S:
             if self._timed_turn != self._turn.number:
@@ -412,7 +416,7 @@ class Scripts:
                 self._turn.events.append(("warning", f"{name} has stopped this node for {seconds:.1f} s"))
 
     def take_last_s(self) -> float:
-        """Return how long the last script has run, or 0 if this was called since."""
+        """Return how long the last script has run, and reset that time to 0."""
         seconds, self._last_s = self._last_s, 0.0
         return seconds
 
@@ -435,14 +439,14 @@ class Scripts:
         return text.script
 
     def compile(self, source: bytes) -> Script:
-        """Return the script with this text, and keep it. Raises ClientError if it is wrong."""
+        """Return the script with this text, and keep it. Raises ClientError if it does not compile."""
         sha1 = self._sha1_of(source)
         if not self.texts.knows(sha1):
             self.texts.keep(sha1, _Text(source, self.interpreter.compile(source)))
         return self.script(sha1)
 
     def _sha1_of(self, source: bytes) -> bytes:
-        """Clients send the same short texts again and again, and a SHA1 takes as long as a `redis.call`."""
+        """Return a SHA1, cached: clients resend the same short texts, and hashing takes as long as a `redis.call`."""
         if len(source) > HASHED_BYTES_MAX:
             return sha1_of(source)
         sha1 = self._sha1s.get(source)
@@ -457,7 +461,7 @@ class Scripts:
     def in_thread(self, turn: Turn, clock: Callable[[], float]) -> Scripts:
         """Return the same scripts with an interpreter of their own, for a thread.
 
-        It must not use what the node changes.
+        The thread must not use any state that the event loop changes.
         """
         node = replace(self.node, ask_node=_refuse, elements=OpenCollections(Garbage()))
         others = Scripts(turn=turn, texts=self.texts.copy(), node=node)
@@ -481,7 +485,7 @@ class Scripts:
         request.answer(ONE if found else OTHERS if running else ZERO)
 
     def _serve_running(self, request: RpcRequest, _: None) -> None:
-        """Tell for each running function for how many milliseconds it has run, and its command."""
+        """Answer with the running time in milliseconds and the command of each running function."""
         found = [run for run in self.running if run.is_function and not run.is_killed]
         shown = [(int(1000 * (self._turn.now - run.started)), run.shown_words()) for run in found]
         request.answer(RUNNING.encode_answer(shown))
@@ -514,7 +518,7 @@ class Scripts:
         return self._loaded
 
     def load(self, source: bytes) -> Library:
-        """Run the text of a library. Raises ClientError if it is wrong."""
+        """Run the text of a library. Raises ClientError if it is invalid."""
         return self.interpreter.load_library(source, Caller(self.clock, FIXED_S_MAX))
 
     def source_of(self, library: str) -> bytes:
@@ -533,7 +537,7 @@ class Scripts:
 
 
 def shown_name(name: str, *, is_function: bool) -> str:
-    """Return how the log calls a function, or the script with this SHA1."""
+    """Return the name under which the log shows a function, or the script with this SHA1."""
     return f"{'function' if is_function else 'script'} {name[:SHOWN_MAX]}"
 
 

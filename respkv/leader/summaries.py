@@ -1,16 +1,17 @@
-"""Checks all keys of a home at once, for scripts that use keys which they have not declared. Pure.
+"""Version-checks all keys of a home at once, for scripts that use keys which they have not declared. Pure.
 
-A version check covers only the keys that it names. A script that uses another key has to start again, and all commands
-behind it wait. Summaries avoid that. A home is a group of partitions with one leader, and its *summary* is a list of
-hashes that cover all its records: the leaves of the Merkle tree of a spread partition, or the roots of the partitions
-of a database that is together. If a hash is equal on R replicas, no key under it needs a version check.
+A version check covers only the keys that it names. A script that uses another key has to restart, and all commands
+behind it wait. Summaries avoid that. A *home* is a group of partitions with one leader, and its *summary* is a list of
+hashes that cover all its records: the leaves of the Merkle tree of a ring partition, or the roots of the partitions of
+a single-leader database. If a hash is equal on R replicas, no key under it needs a version check.
 
-Rule 1: Summaries are compared just before the version check of a batch, and count only for that batch. So they are as
-recent as its answers (rule 1 of `executor`). The request follows the leader's earlier writes on the same connection, so
-summaries match even under load.
-Rule 2: A batch does not wait for summaries. Those that arrive after the answer to the version check are ignored.
+Rule 1: Summaries are compared just before the version check of a batch, and are valid only for that batch. So they are
+as recent as the answers to the check (rule 1 of `executor`). The request follows the leader's earlier writes on the
+same connection, so summaries match even under load.
+Rule 2: A batch does not wait for summaries. A summary that arrives after the answer to the version check is ignored.
 Rule 3: A home has a summary only while its trees are valid and include all changes.
-Rule 4: Only replicas that use the leader's ring are compared. None is while any replica may lack hinted writes.
+Rule 4: Only replicas that use the leader's ring are compared. Nothing is compared while any replica may lack hinted
+writes.
 Rule 5: A key without an equal hash gets a version check of its own (`EqualKeys`).
 Rule 6: Only batches with scripts pay for summaries, and only while the scripts of their home use undeclared keys.
 """
@@ -39,8 +40,8 @@ from respkv.transport.steps import Rpc, RpcRequest
 SUMMARIES: Final = RpcMethod(
     "summaries", argument=packed(tuple[int, list[tuple[int, int]]]), answer=packed(list[list[int] | None])
 )
-"""The argument is the epoch of the leader's ring, and homes, each with the digest of its summary. The answer has for
-each home an empty list if the digest is equal, else the summary, or None if the replica has none."""
+"""The argument is the epoch of the leader's ring, and a list of (home, digest of its summary). For each home, the
+answer has an empty list if the digest is equal, the summary if it differs, or None if the replica has no summary."""
 BATCHES_COUNT: Final = 16
 """After a script has used a key that it has not declared, this many batches of scripts compare summaries."""
 CHANGES_MAX: Final = 2000
@@ -48,7 +49,7 @@ CHANGES_MAX: Final = 2000
 
 
 def _digests_of(store: Store, homes: list[int]) -> list[int | None]:
-    """Update the trees of some homes. Returns for each the XOR of its summary, or None if it has none (rule 3)."""
+    """Update the trees of some homes. Returns for each the XOR of its summary, or None if its trees are not current."""
     until = store.tree_changes.count() - CHANGES_MAX
     return [_digest_of(store, home, until=until) for home in homes]
 
@@ -80,7 +81,7 @@ class _Comparison:
     def __init__(self, own: array[int] | None, *, lacking_count: int) -> None:
         self.own = own
         self.lacking_count = lacking_count
-        """How many replicas a read quorum still lacks, after counting those whose whole summary is equal."""
+        """How many more replicas a read quorum needs, after counting the replicas whose whole summary is equal."""
         self.differing: list[list[int]] = []
 
     def take(self, summary: list[int] | None) -> None:
@@ -155,12 +156,13 @@ class Summaries:
         self._send = send
         self._is_upgraded = is_upgraded
         self._using_further: set[Run] = set()
-        """The functions of the commands that have used keys which they do not name."""
+        """The handlers of the commands that have used undeclared keys."""
         self._batches_left: dict[int, int] = {}
-        """For each home on which that has happened: how many more batches with such commands compare summaries."""
+        """For each home on which undeclared keys were used: how many more batches with those commands compare
+        summaries."""
 
     def note_restart(self, job: Job) -> None:
-        """Note that a command starts again, because it has used keys that it does not name."""
+        """Note that a command restarts, because it has used undeclared keys."""
         self._using_further.add(job.run)
         self._renew(self._store.layout.home(job.partition))
 
@@ -168,11 +170,11 @@ class Summaries:
         self._batches_left[home] = BATCHES_COUNT
 
     def are_wanted(self, home: int, jobs: list[Job]) -> bool:
-        """Return whether some commands on a home would compare its summary. Then they need a version check."""
+        """Return whether these commands would compare a home's summary. Then they cannot skip the version check."""
         return home in self._batches_left and any(job.run in self._using_further for job in jobs)
 
     def _take_homes(self, jobs: list[Job]) -> list[int]:
-        """Return the homes whose summaries a batch compares (rule 6)."""
+        """Return the homes whose summaries a batch compares: those where scripts recently used undeclared keys."""
         layout, left = self._store.layout, self._batches_left
         used = {layout.home(job.partition): None for job in jobs if job.run in self._using_further}
         homes = [home for home in used if home in left]

@@ -1,12 +1,12 @@
-"""Keeps blocked clients in their order while this node takes partitions over. Pure.
+"""Keeps blocked clients in their order while this node takes over as the leader of partitions. Pure.
 
-Nodes give up a silent leader up to seconds apart, and each one then repeats the waits of its clients at the next
-leader. So each node publishes which leaders it sees. Until all see the same, the partitions are *disputed*: their waits
-are collected, and none is served.
+Nodes detect a failed leader up to seconds apart, and each then retries its clients' blocking commands (*waits*) at the
+next leader. So each node gossips which leaders it sees. Until all see the same, the partitions are *disputed*: their
+waits are collected, and none is served.
 
-When a cut heals, the leader on this side has taken nothing over, but the waits of the other side come to it. So waits
-that have lost their leader are also collected after a node has returned. Other waits are not delayed, because a link
-may be flapping.
+When a network partition heals, the leader on this side has taken nothing over, but it receives the waits of the other
+side. So waits that have lost their leader are also collected after a node becomes reachable again. Other waits are not
+delayed, because a link may be flapping.
 
 With several regions, only the nodes of one region have to agree. Linearizable databases have one leader for all
 regions, so there is a second agreement for them.
@@ -28,30 +28,29 @@ from respkv.ids import NodeId
 from respkv.leader.blocked import COLLECT_S, BlockedCommands
 
 DISPUTE_MAX_S: Final = SLACK_MAX_S + 1.0
-"""How long a new leader waits for the agreement of all nodes. If some links are cut and others are not, they never
-agree."""
+"""How long a new leader waits for all nodes to agree. During a partial network partition they never do."""
 
 
 class _Agreement:
-    """Whether some nodes see the same leaders of some partitions."""
+    """Tracks whether a set of nodes agrees on the leaders of a set of partitions."""
 
     def __init__(self, membership: Membership, waits: BlockedCommands, *, name: str) -> None:
-        """`name` is that of the value that the nodes publish."""
+        """`name` is the gossip key under which each node publishes a checksum of the leaders that it sees."""
         self._membership = membership
         self._waits = waits
         self._name = name
         self.kinds: tuple[bool, ...] = ()
-        """It is about linearizable databases (true), the others (false), or both."""
+        """Which databases the agreement covers: the linearizable ones (True), the others (False), or both."""
         self._excluded: frozenset[NodeId] = frozenset()
         self.led: frozenset[int] = frozenset()
-        """The partitions that this node leads. A node that is alone has none, because the others have leaders of their
-        own."""
+        """The partitions that this node leads. Empty while it is isolated, because the other nodes then have leaders of
+        their own."""
         self.disputes: list[tuple[float, frozenset[int]]] = []
         """(deadline, partitions) for each takeover that is disputed. The oldest is first."""
         self._disagreed_at = 0.0
         self._usable: frozenset[NodeId] = frozenset()
         self._returned_at = -math.inf
-        """When the first of the nodes returned that do not agree with this one yet."""
+        """When the first node became reachable again that does not agree with this node yet."""
 
     def use_leaders(self, leaders: Mapping[int, NodeId], view: View, now: float, *, without: frozenset[NodeId]) -> None:
         usable, self._excluded = view.usable - without, without
@@ -66,7 +65,7 @@ class _Agreement:
         self.led, self._usable = led, usable
 
     def look(self, now: float) -> bool:
-        """End disputes once all nodes have agreed for long enough to repeat their waits. Returns whether any ended."""
+        """End disputes once all nodes have agreed for long enough to retry their waits. Returns whether any ended."""
         if not self.disputes and now >= self._returned_at + DISPUTE_MAX_S:
             return False
         membership, count = self._membership, len(self.disputes)
@@ -112,7 +111,8 @@ class Takeovers:
         """End the disputes that are over. Call it in each turn."""
         near, world = self._near, self._world
         if self._membership.woke_at == now and (near.led or world.led):
-            # Others may have given this node up during its pause. What it took for their former waits would be lost.
+            # This process was paused, so others may have declared it down and moved their waits. An element popped for
+            # one of those old waits would be lost.
             self._waits.follow_leaders(lambda _: False)
             for each in (near, world):
                 if each.led:

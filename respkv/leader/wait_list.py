@@ -1,11 +1,11 @@
-"""The commands that wait at a leader until a key holds something, in the order of their age. Pure.
+"""The blocked commands (*waits*) at a leader, ordered by age. Pure.
 
-`blocked` decides when a wait begins, is served or ends. Only `WaitList` keeps waits, so each is either listed under its
-token, all its keys and its deadline, or not at all.
+`blocked` decides when a wait begins, is served or ends. Only `WaitList` stores waits, so each wait is either listed
+under its token, all its keys and its deadline, or not at all.
 
-A pop empties its key, and the leader stops there. A read leaves its stream as it is for other readers. So the readers
-of a stream stand in lines, one for each consumer group and one for each ID after which XREAD waits. If the first reader
-of a line finds nothing in the stream, the others of that line would find nothing either.
+Pops consume elements, so the leader stops serving them once the key is empty. Reads leave a stream unchanged for other
+readers. So the readers of a stream are grouped into *lines*: one for each consumer group, and one for each ID after
+which XREAD waits. If the first reader of a line finds nothing, the rest of that line would find nothing either.
 """
 
 from __future__ import annotations
@@ -56,15 +56,15 @@ class Waiter:
         self.wait = wait
         self.since = wait.since
         self.group: bytes | None = None
-        """The consumer group for which it reads."""
+        """The consumer group of an XREADGROUP."""
         self.line_names: dict[bytes, bytes] = {}
         if wait.kind == STREAM:
             self.group, self.line_names = _parse_reader(wait)
         self.due = math.inf
-        """Only `WaitList` changes it."""
+        """The deadline. Only `WaitList` changes it."""
         self.is_away = False
-        """Whether this only keeps the place for a job that runs again, or for the repetition of one that has ended with
-        AGAIN."""
+        """Whether this is only a placeholder, which keeps the position of a wait that is running again, or that was
+        answered with AGAIN and will be retried."""
 
     def __lt__(self, other: Waiter) -> bool:
         return self.since < other.since
@@ -100,12 +100,12 @@ class WaitList:
         return self._by_key.get(key, ())
 
     def lines(self, key: bytes) -> list[list[Waiter]]:
-        """Return the lines of a stream's readers, first the one with the oldest. `discard` shortens them in place."""
+        """Return the lines of a stream's readers, ordered by their oldest reader. `discard` shortens them in place."""
         lines = self._lines.get(key)
         return [] if lines is None else sorted(lines.values())
 
     def all_on(self, keys: list[bytes]) -> list[Waiter]:
-        """Return each wait for any of some keys once."""
+        """Return the waits for any of these keys, each once."""
         found: list[Waiter] = []
         for key in keys:
             found.extend(self.on(key))
@@ -114,7 +114,7 @@ class WaitList:
         return list(dict.fromkeys(found))
 
     def needed_streams(self) -> list[bytes]:
-        """Return the keys whose readers fail if they are gone."""
+        """Return the streams that have a reader which must fail if the stream is deleted (XREADGROUP)."""
         return [key for key, lines in self._lines.items() if any(line[0].wait.needs_keys for line in lines.values())]
 
     def add(self, waiting: Waiter, *, due: float) -> None:
@@ -156,7 +156,7 @@ class WaitList:
         return self._dues[0][0] if self._dues else math.inf
 
     def overdue(self, now: float) -> Iterator[Waiter]:
-        """Yield each wait whose deadline has come. The caller has to discard it, or give it a later one."""
+        """Yield each wait whose deadline has passed. The caller has to discard it, or give it a later deadline."""
         while self.next_due() <= now:
             due, token = heapq.heappop(self._dues)
             waiting = self._by_token.get(token)

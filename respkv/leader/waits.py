@@ -1,4 +1,4 @@
-"""A command that waits until a key holds something, as the node of its client sends it to the leader. Pure."""
+"""A blocking command, such as BLPOP, in the form in which the client's node sends it to the leader. Pure."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ class Wait(msgspec.Struct, array_like=True, frozen=True):
     since: int
     """When the client began to wait: a stamp of the clock that all nodes share."""
     milliseconds: int
-    """How long it waits at most before its node repeats it."""
+    """How long the leader keeps the wait at most, before the client's node has to retry it."""
     needs_keys: bool = False
-    """Whether it fails if a key is gone or has another type. All others go on to wait."""
+    """Whether the command fails if a key is deleted or changes its type. Otherwise it keeps waiting."""
     has_lost_leader: bool = False
-    """Whether its last leader did not answer, or does not lead any more."""
+    """Whether the wait's previous leader did not answer, or does not lead the key any more."""
     is_renewed: bool = False
-    """Whether its node will repeat it after `milliseconds`, because the client waits longer."""
+    """Whether the client's node will retry the wait after `milliseconds`, because the client's timeout is longer."""
 
     def words(self) -> list[bytes]:
-        """Return the command that brings it to the leader."""
+        """Return the internal command that carries this wait to the leader."""
         return [WAIT, msgspec.msgpack.encode(self)]
 
 

@@ -1,4 +1,8 @@
-"""Serve the commands that wait for keys which another region or a repair has changed. Pure."""
+"""Wakes the blocked commands whose keys another region or a repair has changed. Pure.
+
+Such changes are merged without running a command, so the leader would not notice them. A write command that changes
+nothing is queued for each key instead.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ from respkv.versions.records import STREAM, is_collection
 
 ENTERED: Final = b"@entered"
 POSTPONED_MAX: Final = 10_000
-"""The commands that wait for further keys look again when their nodes renew them."""
+"""The limit of `Waking._postponed`. Commands that wait for further keys check again when their nodes retry them."""
 
 
 def _change_nothing(_: Keyspace, __: list[bytes]) -> bytes:
@@ -25,7 +29,7 @@ def _change_nothing(_: Keyspace, __: list[bytes]) -> bytes:
 
 
 class _Entered(Job):
-    """Stands for the change in the order of the commands. As after every write, those that wait look again."""
+    """A no-op write that stands for an outside change. As after every write, the blocked commands check their key."""
 
     __slots__ = ("_on_failed",)
 
@@ -39,14 +43,15 @@ class _Entered(Job):
 
 
 class Waking:
-    """Lets the commands that wait look at their keys again."""
+    """Makes blocked commands check their keys again."""
 
     def __init__(self, executor: Executor) -> None:
         self._executor = executor
         self._quiet: set[bytes] = set()
-        """Keys whose records, which are being merged, cannot end a wait."""
+        """Keys whose incoming records cannot unblock any command."""
         self._postponed: dict[bytes, None] = {}
-        """Keys that have changed while they had no quorum, as when a hint is the first thing to arrive after a cut."""
+        """Keys to wake later, because they changed while no quorum was reachable. That happens when a hint is the first
+        thing to arrive after a network partition."""
 
     def before_entering(self, pairs: list[bytes]) -> None:
         waits, keyspace = self._executor.waits, self._executor.keyspace
@@ -77,9 +82,9 @@ class Waking:
 
 
 def _is_news(keyspace: Keyspace, key: bytes, record: bytes) -> bool:
-    """Return whether a record can end a wait. In a stream, only its entries and the positions of groups can.
+    """Return whether a record can unblock a command. In a stream, only entries and the positions of groups can.
 
-    A consumer writes whenever it looks. So those of two regions would otherwise wake each other for ever.
+    A consumer writes whenever it polls. So the consumers of two regions would otherwise wake each other forever.
     """
     if not is_collection(record) or keyspace.kind(key) != STREAM:
         return True

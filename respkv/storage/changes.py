@@ -36,10 +36,10 @@ class Listener(Protocol):
     """Receives the changes of a store. It is called only once per turn, so a compiled base class would save nothing."""
 
     def on_flush(self, flush_stamps: dict[range, bytes]) -> None:
-        """The flush stamps of these partitions have risen."""
+        """Receive the new flush stamp of each range of partitions that was flushed."""
 
     def on_changes(self, changes: list[Change]) -> None:
-        """These records have changed. All listeners get the same list."""
+        """Receive the changed records. All listeners get the same list."""
 
 
 class ChangedKeys:
