@@ -1,5 +1,8 @@
 """Compile the files that every request passes through with mypyc, and let `respkv server` load the result.
 
+Compiling is optional, and only makes a node faster. Without a compiled build of exactly the installed sources, the node
+runs as plain Python.
+
 Rule 1: the files are compiled together, into a folder that is named after the text of the whole package and the version
 of librt. mypyc builds in what it reads elsewhere: constants, members of enums, places of fields, signatures. After any
 edit or upgrade the folder does not match any more, and all files run from source until they are compiled again.

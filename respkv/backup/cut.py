@@ -1,5 +1,8 @@
 """Merges the shares of one moment into what the cluster would agree on if all nodes had stopped then. Pure.
 
+A *share* is the data of one node at a point in time. Replicas may differ at that time, so a backup merges all shares
+into one consistent snapshot, the *cut*.
+
 Rule 1: The configs are merged, and the newest ring counts. Some nodes may not have heard of a flush or a rebuild mark
 yet.
 Rule 2: Nodes that are marked for rebuilding, or are not members, are left out. They may have keys whose tombstones are

@@ -1,5 +1,7 @@
 """The files of conf/ that are installed with respkv. It imports no library, because the build of a wheel uses it.
 
+`conf_files` finds them inside an installed package, or beside it in a checkout.
+
 Rule 1: The files are listed one by one, because operators keep their secrets in that folder too.
 """
 

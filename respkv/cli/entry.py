@@ -1,5 +1,8 @@
 """The start of every process.
 
+`main` runs the command that the arguments name, and returns its exit code. This file also hides passwords from the
+command line that `ps` shows.
+
 Rule 1: a node imports no command-line library, because five nodes that start together on two cores would feel it. So
 this file recognizes `server` by itself. The same holds for `ready`, which runs every few seconds.
 """

@@ -1,5 +1,8 @@
 """The optional libraries: whether they are installed, and the command that adds them to this installation.
 
+Some features need an *extra*, a group of libraries that is not installed by default. Their error messages use this file
+to tell the user what to install.
+
 Rule 1: respkv is not on PyPI, so the command names the libraries of an extra, and never respkv itself.
 """
 

@@ -1,5 +1,8 @@
 """The extra steps of a point-in-time restore: it chooses the time in the archive, and asks before keys are deleted.
 
+Restoring an archive to an earlier time replaces the data of a running cluster. So this file also asks the user for
+confirmation, and explains how to repeat a restore that was interrupted.
+
 Rule 1: Nothing is deleted until all data of that time was read, checked and written into a temporary RDB file.
 """
 

@@ -1,5 +1,8 @@
 """`respkv ready --wait`: waits until the next node may be restarted.
 
+In a rolling restart, stopping the next node too early can cost a quorum. This command polls all members in rounds, and
+prints what it is still waiting for.
+
 Rule 1: Each member is asked for its own view. Gossip may still show the hints and states from before a restart.
 Rule 2: One good round is not enough. A node that does not see the restarted one yet can leave hints on a node that was
 asked earlier in the round. So all rounds have to pass for some time.

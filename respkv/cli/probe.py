@@ -1,5 +1,7 @@
 """Runs `respkv ready`, the probe of Kubernetes, Docker and load balancers.
 
+The probe logs in to one node, prints whether that node is ready, and reports the result in its exit code.
+
 Rule 1: it runs every few seconds beside a node, so it imports no library, and little of respkv. typer and redis-py
 take several times as long as all the rest. Only the help, `--wait` and mistakes in the options are left
 to `app`.

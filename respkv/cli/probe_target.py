@@ -1,5 +1,7 @@
 """Finds the node that `respkv ready` asks: by its options, and then by the node's configuration file.
 
+The result is a `Target`: the address of the node, and how to log in there.
+
 Rule 1: Only the directives that are needed to reach the node are checked. The files of all nodes are often edited at
 once, and a mistake in another line must not take them all out of service.
 """

@@ -1,6 +1,9 @@
 """The warnings and notes below the tables of `respkv status`. The console shows them, too. Pure.
 
-Rule 1 of `cluster.advice` applies: what a line advises must be safe to do at once, also during a network cut.
+Each warning describes one problem, such as nodes that are down, a change of the ring that is waiting, or a lack of
+memory.
+
+Rule 1 of `cluster.advice` applies: what a line advises must be safe to do at once, also during a network partition.
 """
 
 from __future__ import annotations

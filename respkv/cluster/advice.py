@@ -1,8 +1,10 @@
 """The advice about nodes that cannot be reached, for replies, the log and `respkv status`.
 
-Rule 1: Advice must be safe to follow at once. A node cannot tell a network cut from dead machines, and `recover` or
-`found` on one side of a cut makes a second cluster. So no message names these commands. It points to the manual, which
-begins with the steps that make them safe.
+The texts are kept in one place, because wrong advice during an outage can cause a split brain.
+
+Rule 1: Advice must be safe to follow at once. A node cannot tell a network partition from dead machines, and `recover`
+or `found` on one side of a partition makes a second cluster. So no message names these commands. It points to the
+manual, which begins with the steps that make them safe.
 """
 
 from __future__ import annotations

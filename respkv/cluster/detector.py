@@ -1,5 +1,8 @@
 """The rules that decide whether a peer is alive. Pure.
 
+This is the failure detector. `Health` holds the evidence about one peer, and `Detector` judges from it whether the peer
+is up, SUSPECT or DOWN.
+
 Rule 1: only this file turns evidence into a verdict.
 Rule 2: silence makes a peer DOWN slowly, compared with its own rhythm. A port that refuses connections does so quickly.
 Rule 3: time in which this node itself did not run does not count as silence.

@@ -1,7 +1,10 @@
 """`Membership`: finds out which nodes are up by gossip. The node passes it messages and the time.
 
+Nodes exchange heartbeats, and the values that each one publishes about itself (see `published`). The rest of the node
+reads the states and values of all members here.
+
 Rule 1: arrivals come first. The caller reports the frames, links and messages of a turn before it calls `tick`. So a
-node that was paused reads its mail before it suspects anyone.
+node that was paused handles the waiting messages before it suspects anyone.
 Rule 2: this file sends messages, `liveness` decides about states, and `reconcile` compares what nodes know.
 
 Each round speaks to a few peers in shuffled round-robin order (SWIM, section 4.3), which limits the time between two

@@ -1,5 +1,8 @@
 """The state of each peer.
 
+`Liveness` collects the evidence about each peer, such as frames and links that open or close. It keeps the peer's state
+up to date with the verdicts of `detector`.
+
 Rule 1: `heard` runs once per frame. It stays at one lookup, one assignment and one comparison.
 Rule 2: a peer stays until it leaves the ring. The first sign of life ends DOWN.
 Rule 3: a node suspects a peer only on its own evidence. Other nodes can only speed up or refute the suspicion.

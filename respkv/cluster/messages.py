@@ -1,5 +1,7 @@
 """The messages of gossip: their fields, limits and encoding.
 
+One exchange of gossip has up to three messages, with which two nodes bring each other up to date.
+
 Rule 1: everything from outside is checked here, before it reaches a table.
 Rule 2: new fields are added at the end. Nodes skip fields that they do not know.
 

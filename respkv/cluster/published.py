@@ -1,5 +1,8 @@
 """The values that each node publishes by gossip. Pure.
 
+A value tells the other members something about the node, such as its release, its hints or the state of its archive.
+This file has the keys, and the functions that encode and decode the values.
+
 Rule: Every key is declared here, so that a test can count them. A node has room for `APPLICATION_KEYS_MAX` keys, and
 earlier releases refuse gossip with more. Nearly all are taken: let a new figure share a value, as those of OVERVIEW do.
 """

@@ -1,5 +1,8 @@
 """Scuttlebutt: compares what two nodes know about members, and sends what one of them lacks.
 
+A node sends a digest of how recent its knowledge of each member is. `Reconciler` builds digests, answers them with the
+newer values, and merges the answers into the table of members.
+
 Rule 1: knowledge of a member only moves forward, by (generation, heartbeat) and by the version of each value.
 Rule 2: only a node itself says what it publishes. If others hold something newer about it, it raises its own numbers.
 

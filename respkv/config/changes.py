@@ -1,5 +1,7 @@
 """CONFIG SET: check several pairs together, and change all of them or none. Errors use Redis's words.
 
+`stage` validates the pairs of directive and value, and returns them as `Staged` changes for the caller to apply.
+
 Rule 1: `stage` changes nothing. It checks every pair, and the combination of all.
 Rule 2: Changes of shared directives take effect when the cluster accepts the new shared config, not before.
 """

@@ -1,5 +1,8 @@
 """Combinations of directives that are impossible.
 
+Each directive validates its own value. The checks here cover values that are valid alone but contradict each other or
+the size of the cluster.
+
 Rule: The text of a problem names the directives that cause it, as separate words. An error blames the first that the
 operator has given.
 """

@@ -1,5 +1,8 @@
 """The names of commands that a configuration may use, whether or not respkv has the commands.
 
+A configuration that was written for Redis or Valkey may name their commands, for example in ACL rules. The lists here
+tell such a name from a typing error.
+
 Rule: A name that no server knows is refused. `-flushal` would otherwise leave FLUSHALL open without a warning.
 """
 

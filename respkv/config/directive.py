@@ -1,9 +1,11 @@
 """The kinds of directives: which arguments each kind takes, and how its value is written.
 
+A *directive* is one setting of the configuration. Each subclass of `Directive` parses, validates and prints one kind of
+value, such as an integer or a list of words.
+
 Rule 1: CONFIG SET accepts whatever CONFIG GET shows, and it means the same.
 Rule 2: Errors use Redis's words. Redis reads some nonsense as a number (`kb`, an empty string, a number beyond 64
-bits); here
-    it is refused, with the same words.
+bits); here it is refused, with the same words.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 """The definitions of search indexes, as a part of the shared config. Pure.
 
+Any node can create, alter or drop an index, even during a network partition. So the definitions are stamped entries
+that merge to the same result on every node.
+
 Rule 1: Each index is merged separately, and the later change wins. A dropped index leaves a tombstone: an entry without
 words.
 Rule 2: A flush of a database removes the entries that are older than its stamp, as it removes keys.

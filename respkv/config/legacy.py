@@ -1,5 +1,7 @@
 """Directives of earlier releases. Files, the command line and CONFIG accept them; conf/respkv.conf does not list them.
 
+Old configurations keep working. A directive is either *superseded*, and translated into its successor, or *ignored*.
+
 Rule 1: A superseded directive has no value of its own. It sets its successor, and is read from it.
 Rule 2: An ignored directive keeps its value for CONFIG GET, on this node only. None of them enters the config that
 nodes share.

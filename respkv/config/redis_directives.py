@@ -1,5 +1,8 @@
 """What a node does with each directive of Redis 7, Redis 8 and Valkey 9: it works, has no meaning, or is refused.
 
+This lets a node start from an existing redis.conf. The directives that respkv does not implement are declared here in
+groups, by the reason why.
+
 Rule 1: A directive that concerns safety is never ignored. It works, or every value that asks for something else than a
 node does is refused, with what to use instead. No other value stops a start. If programs may miss its effect, the log
 warns.

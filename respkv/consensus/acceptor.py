@@ -1,8 +1,11 @@
 """What a replica of a group (see `databases`) answers to those who want to lead it. Pure.
 
+This is the acceptor of Paxos, which linearizable databases use. It stores the highest ballot that it has promised and
+the proposal that it has accepted, and grants or refuses the requests of leaders.
+
 Rule 1: It refuses ballots below its promise.
 Rule 2: It grants a promise or a proposal once that is on its disk, whatever `appendfsync` says.
-Rule 3: It only answers nodes with the same ring, and nobody while it lacks data that it has acknowledged.
+Rule 3: It only answers nodes with the same ring, and none while it lacks data that it has acknowledged.
 Rule 4: It gives a new promise only to the node that it sees as the leader, so that two nodes do not outbid each other
 for ever. Safety does not depend on this rule.
 """

@@ -1,5 +1,8 @@
 """Brings a request to the replicas of a group, and waits until a majority has granted it. Pure.
 
+A *round* is one phase of Paxos as the leader runs it: it asks for promises, or for the acceptance of a proposal.
+`acceptor` is the side of the replicas.
+
 Rule 1: The leader grants its own request before it sends it. A replica that has lost its data copies from all others,
 and so gets back every promise and proposal for which the leader may still count it.
 Rule 2: While the group moves, a round needs a majority of both replica sets. With a new ring the request is sent

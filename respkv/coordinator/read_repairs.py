@@ -1,5 +1,8 @@
 """Send the newest record to replicas whose answers to a read were stale. Pure.
 
+This is read repair. When the answers to a read differ, the coordinator writes the merged result back, and tracks the
+acknowledgements if clients have to wait for them.
+
 Rule 1 (`read-repair blocking`): if the answers differ, clients wait until N - R + 1 primaries have the newest record.
 So no later read of R replicas misses it, even if its write reached a minority and timed out. Answers that agree prove
 this without a repair, if R is a majority. A smaller R promises nothing.

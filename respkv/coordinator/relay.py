@@ -1,5 +1,8 @@
 """Send this node's writes to the other regions, and know how far behind these are. Pure.
 
+Replication between regions is asynchronous by default. `Relay` tracks each write until the other regions have
+acknowledged it, and reports the replication lag from that.
+
 Rule 1: a write goes to the leader of its key in each other region, once. See `entrance` for what happens there.
 Rule 2: what that leader does not acknowledge becomes a hint for it. The copies of other regions never count for W.
 Rule 3: no client waits for this, unless it has asked for several regions.

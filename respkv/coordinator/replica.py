@@ -1,5 +1,8 @@
 """Carry out what other nodes' coordinators ask of this replica, and take the records of other replicas. Pure.
 
+This is the receiving side of `reads` and `writes`. `Replica` validates records, merges them into the store, logs and
+acknowledges them, and answers reads.
+
 Rule 1: an acknowledgement is sent only once the records are in the log, at the level of `appendfsync`.
 Rule 2: there is one answer for each frame and kind, not one for each record.
 Rule 3: a node refuses keys that it does not hold, unless the request names the primary whose fallback it is.

@@ -1,5 +1,7 @@
 """Decide whether enough replicas have answered. Tallies count and decide; `reads` and `writes` send. Pure.
 
+A `WriteTally` counts the acknowledgements of a write against its quorum, and a `ReadTally` the answers to a read.
+
 Rule 1: a node counts once, even if it is the fallback for several others.
 Rule 2: a read finds a key missing only if a primary says so. A fallback does not know what it never received.
 Rule 3: NOQUORUM is returned before anything was done. After a TIMEOUT a write may still take effect.

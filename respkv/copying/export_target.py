@@ -1,5 +1,7 @@
 """The server that an export writes to. A Redis Cluster is made to look like one server.
 
+`Target` hides whether the destination is a Redis, a Valkey, a cluster of respkv or the masters of a Redis Cluster.
+
 Rule: A command that was redirected has not run. So it is sent again, to the master that has its slot now.
 """
 

@@ -1,5 +1,7 @@
 """Rebuilds the arguments of FT.CREATE from a reply to FT.INFO in RESP2, and compares definitions. Pure.
 
+To copy a search index, its definition has to be recovered from the source's description of it.
+
 Rule: Options that respkv lacks stay in the arguments. The cluster then refuses the index and names the option, instead
 of creating an index that finds other documents.
 

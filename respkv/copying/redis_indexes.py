@@ -1,5 +1,7 @@
 """Reads the definitions of the search indexes of a source with their aliases, and creates them in the cluster.
 
+Only definitions are copied. The cluster builds each index itself, from the keys that it receives.
+
 Rule: An index that cannot be copied is reported, and the copy goes on. No key depends on it.
 """
 

@@ -1,5 +1,7 @@
 """Finds the servers that hold all keys together, and reads them: one server, or the masters of a Redis Cluster.
 
+`Masters` starts from one address, and finds out which master has which slots, so that an import reads every key.
+
 Rule: A slot that is being migrated is read on the node that it leaves, and then on the node that receives it. In the
 other order, a key that moves in between would be found on neither. Migrations that begin or end during the reading
 cannot be followed, and are reported.

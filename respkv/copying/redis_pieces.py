@@ -1,5 +1,8 @@
 """Reads large lists and strings with short replies, and chooses how many elements to ask for.
 
+Fetching a large value with one command would block the source, and need memory for all of it. So such values are read
+in pieces of about a fixed number of bytes.
+
 Rule: Nothing here writes to the source or needs a transaction, so a user with `+@read` can run all of it.
 """
 

@@ -1,5 +1,8 @@
 """Writes keys, libraries and indexes into a cluster. Each is replaced as a whole, so it can be written again.
 
+This is the writing side of an import or a restore. `Writer` sends the commands in batches, and records what the cluster
+has refused.
+
 Rule: The commands of a round trip cost a node at most `WORK_MAX`, because it may run them in one turn. The cost
 depends on the number of elements, and a short payload can have thousands. So each payload is decoded here first.
 """

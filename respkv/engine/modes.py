@@ -1,5 +1,8 @@
 """The kind of Redis server that a node imitates on each port: standalone, Sentinel or a cluster's shard. Pure.
 
+Client libraries expect different replies from each kind of server. A `PortMode` describes the behaviour of one port,
+and each connection has the mode of the port that it came through.
+
 Rule: Commands read the mode of their connection, never `scan-scope`, `cluster-redirect` or `cluster-enabled`. These
 directives only configure the mode of `port`, which `tls-port` and `unixsocket` share.
 """

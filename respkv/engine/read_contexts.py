@@ -1,5 +1,8 @@
 """What a connection has read of keys that keep siblings. Its next SET of such a key replaces exactly that.
 
+*Siblings* are concurrent versions of a key. A client of Dynamo passes the causal context of its read to its next write.
+Redis commands have no place for that, so the node remembers the contexts for each connection.
+
 Rule 1: only a successful write forgets what was read. A SET that was refused or timed out can be repeated and replaces
 the same.
 Rule 2: reads are forgotten after some time, and the oldest first when there are too many.

@@ -1,5 +1,8 @@
 """The names under which the clients and scripts of one node reach commands, after `rename-command`.
 
+The directive renames or disables commands on one node. `Renames` maps the names that clients use to the commands in the
+table.
+
 Rule 1: A name is translated once, where a client or a script has written it. Handlers, queued transactions, SLOWLOG and
 other nodes see only true names.
 Rule 2: `table.TABLE` never changes, because simulated nodes share it.

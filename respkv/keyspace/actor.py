@@ -1,5 +1,8 @@
 """Make the new records of keys that keep siblings: the coordinator's part of dotted version vectors. Pure.
 
+*Siblings* are concurrent versions of a key, and an *actor* is a node's id in their version vectors. `LocalActor` holds
+this node's actor, and gives each write a version that replaces the siblings that its client has seen.
+
 Rule 1: only a node that holds a copy of the key coordinates such a write. It merges the new version into its copy in
 the same turn, so an actor never claims to have seen a version that it has not.
 Rule 2: in a partition where this node has lost copies, it continues as a new actor. Under the old one, its next version

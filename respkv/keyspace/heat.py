@@ -1,5 +1,8 @@
 """Counts the reads and writes of keys while somebody asks which ones are hot (RESPKV HOT). Pure.
 
+Counting is off unless a request is running. Memory is bounded, because each request counts in a Space-Saving sketch,
+which keeps only the most used keys.
+
 Rule 1: Each command is counted on one node. The client's node counts the keys that a command names. The calls of a
 script are counted where it has run, as an event (`events.USED`), so a run that is undone counts nothing.
 Rule 2: Each request has its own `HotKeys`, which takes only the keys that its user may see. So the keys of other users

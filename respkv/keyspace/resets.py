@@ -1,5 +1,8 @@
 """Decide when a command that removes numbers leaves receipts for them (see `datatypes.elements.receipts`). Pure.
 
+One leader may remove a counter while another one still increments it. A *receipt* records how much of the other
+leader's total the removal has taken away, so that only later increments survive.
+
 Rule 1: Receipts need format 5. Before that, a removal that needs one begins the switch and leaves no receipt.
 Rule 2: Deleting a key must take bounded time. So a large collection is deleted without receipts.
 """

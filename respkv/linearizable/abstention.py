@@ -1,5 +1,8 @@
 """Lets a replica abstain: it publishes that it will not lead a group, and the next one leads. Pure.
 
+Normally the first live replica of a group leads it. Abstaining passes that role on while the replica is up but cannot
+serve well.
+
 Rule 1: Safety does not depend on abstention. The next replica takes over like any new leader, and may abstain too. If
 all replicas abstain, the first one leads.
 Rule 2: No node abstains while a live node runs a release that ignores abstentions.

@@ -1,5 +1,8 @@
 """Adds notes to the log of a node, while a backup or the archive needs them. Pure.
 
+A point-in-time restore replays each node's log up to the same *moment*, a stamp of the hybrid clock. *Notes* are the
+log records that make this possible: they hold the node's clocks, or its ring and config.
+
 Rule 1: The log records of a turn begin with a clock note, unless the last note has the same millisecond. The note has
 the clock at the end of the turn, which is also in the frames of that turn. So no record before a moment depends on one
 after it.

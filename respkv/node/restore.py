@@ -1,5 +1,8 @@
 """Rebuilds a node's memory from its commit log and its tables. Pure.
 
+This is the recovery at startup, not the restore of a backup. `Restoration` replays the log, reads what it needs from
+RocksDB, and keeps hints for the writes that may not have reached the other replicas.
+
 Rule 1: Replaying merges, so it does not matter how much of the log the tables hold already. Only deletions do not
 merge: the last entry in the log about a hint, or about a copy that was given away or discarded (`storage.discards`),
 overrules the tables.

@@ -1,5 +1,8 @@
 """Which replicas of a ring share a machine. Pure.
 
+Several nodes can run on one host. If they are replicas of the same partition, one failure takes several copies. This
+file finds such replica sets.
+
 Rule 1: the ring does not name machines. Each node publishes its own, and a plan uses those of the moment. So a node
 that returns on another machine changes no ring and moves no data.
 Rule 2: a region is planned without machines while the machine of one of its staying members is unknown. That member

@@ -1,5 +1,8 @@
 """Plan the next replica sets of a ring, for each region alone. Pure.
 
+After a change of the members or of N, this file decides how many copies each region holds, and which nodes hold them.
+The plan is deterministic: equal arguments give the same result on every node.
+
 Rule 1: a new region first gets one copy of each partition, and the others in a second change. So its data crosses the
 wide link once.
 Rule 2: databases have a plan of their own, because each may hold as much as all spread partitions. Shards are planned

@@ -1,5 +1,8 @@
 """Delivers messages to subscribers. Pure.
 
+A client can publish on any node. `Messages` passes the message to the local subscribers and to the other nodes, and
+delivers what those nodes publish.
+
 Rule 1: A message is encoded once for all subscribers of one protocol version, and sent once to each node that has
 subscribers.
 Rule 2: Messages of one publisher arrive in order. Clients of this node get them at once, and another node gets all of

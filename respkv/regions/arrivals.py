@@ -1,7 +1,10 @@
 """Finds out up to which time the writes of other regions have arrived in this one (see `keyspace.endings`). Pure.
 
+Deleting an expired collection is safe only once no earlier write to it is still in flight from another region.
+`FarArrivals` polls the other regions to find that out.
+
 Rule 1: All live nodes of other regions are asked, because each coordinates writes. The lag in gossip is not enough:
-after a network cut that is not detected yet, gossip still shows the last small lag.
+after a network partition that is not detected yet, gossip still shows the last small lag.
 Rule 2: Other regions are polled only while an expired key waits to be deleted, or after a region has returned.
 """
 

@@ -1,5 +1,7 @@
 """Receive the writes of other regions, and replicate them in this one. Pure.
 
+This is the receiving side of replication between regions. `coordinator.relay` is the sending side.
+
 Rule 1: a write from another region enters at the leader of its key, so that the leader is never behind its replicas.
 The leader replicates the write with unchanged versions, and acknowledges it when W replicas have it.
 Rule 2: a write is never forwarded to a third region. Each region gets a write from the node that coordinated it.

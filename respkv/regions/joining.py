@@ -1,5 +1,7 @@
 """Decides to which region a node belongs, and warns if its configuration file names another one. Pure.
 
+`RegionJoining` checks this node's own region against the ring, and chooses the region of each node that asks to join.
+
 Rule 1: the ring has the region of each member. The directive `region` is used only when a node joins, and to name the
 default region.
 Rule 2: a node without the directive never creates a default region beside named ones, because that new region would

@@ -1,5 +1,7 @@
 """Counts the memory of a reply or a result while it is built, so that a short command cannot exhaust a node.
 
+A command charges the bytes that it produces to a `Budget`, and fails with an error when that is used up.
+
 Rule 1: A command needs a budget if it can repeat a value, or gather the values of any number of keys. One that returns
 each part of a key at most once needs none: `client-output-buffer-limit` applies to its reply.
 Rule 2: A command spends before it allocates much, and before it changes anything.

@@ -1,5 +1,8 @@
 """Parses the requests of one connection.
 
+`RequestReader` is an incremental parser of RESP. It is fed bytes as they arrive, and returns the commands that are
+complete.
+
 Rule 1: the commands do not depend on how the bytes are cut into chunks.
 Rule 2: memory is used for bytes that have arrived, never for a length that a header announces.
 Rule 3: each byte of an argument is read a bounded number of times, even if the bytes arrive one by one.

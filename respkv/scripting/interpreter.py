@@ -1,5 +1,8 @@
 """Compiles and runs scripts, and bounds their memory and time.
 
+Scripts run in an embedded Lua, through the library lupa. The rules below keep a script from escaping its sandbox or
+crashing the node.
+
 Rule 1: Python hands Lua only bytes, numbers, booleans, None, and compiled functions that it got from Lua. Anything else
 would give scripts a Python object.
 Rule 2: Before Python hands bytes to Lua, it checks that there is memory for them. When Lua runs out of memory, it jumps

@@ -1,5 +1,7 @@
 """Parses FT.ALTER, and adds its fields to a definition.
 
+The result is the arguments of an FT.CREATE with the added fields, from which the wider index is built.
+
 Rule: This file imports neither numpy nor the stemmer. Every node reads definitions.
 """
 

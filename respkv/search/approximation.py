@@ -1,5 +1,8 @@
 """Marks the definitions whose `HNSW` and `SVS-VAMANA` fields are searched approximately.
 
+An approximate vector search is faster, but may miss some of the nearest neighbours. Whether an index uses it is decided
+when the index is created, and stored with its definition.
+
 Rule: A stored definition without the mark is exact, so an index keeps the behaviour that it was created with. Whatever
 creates an index again from its stored words must pass them through `words_to_recreate`.
 """

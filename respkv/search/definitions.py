@@ -1,5 +1,7 @@
 """Parses FT.CREATE.
 
+The result is a `Definition`: which keys the index covers, and the type and options of each field.
+
 Rule: This file imports neither numpy nor the stemmer. Every node parses definitions.
 """
 

@@ -1,5 +1,8 @@
 """The index of one node: its documents in segments.
 
+`Index` adds and removes documents, and compacts its segments. Queries run in *slices* of a few milliseconds, so the
+index can change while a query is running.
+
 Rule 1: A query sees a snapshot of the index from its first slice. Changes and compaction between its slices only append
 rows and mark old rows dead, and a segment is not freed while a query uses it.
 Rule 2: Only generators may do work that grows with the size of the index. That is why the keys are spread over several

@@ -1,5 +1,7 @@
 """Encodes the reply of FT.INFO.
 
+The reply describes the definition of an index, its statistics, and how far it is built.
+
 Rule: The fields up to `stopwords_list` keep their positions, which are those of RediSearch 2.4, because node-redis 4
 reads them by position. The fields that Redis has added since then come after them.
 """

@@ -1,5 +1,7 @@
 """Maps the terms of one field in one segment to the places where they occur.
 
+This is the inverted index of full-text search. Each term has an append-only posting list.
+
 Rule: Never return a numpy view of a posting list. An `array` cannot grow while a view of its memory exists.
 """
 

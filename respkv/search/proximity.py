@@ -1,5 +1,8 @@
 """SLOP and INORDER: keeps the rows in which the terms of an intersection are close together, or in order.
 
+The *slop* is how many other words may stand between the terms. `Proximity` checks it by comparing the positions of the
+words in one segment.
+
 Rule 1: As in Redis, the TEXT fields of a document count as one text, in the order of the schema and without stop words.
 Rule 2: Each child of the intersection is one term. A phrase, a union or an inner intersection stands at the place of
 any of its words. A child that matches a row without a word, such as a tag or a negation, is ignored for that row.

@@ -1,5 +1,7 @@
 """The parts of the grammar that all dialects share: field filters, intersections and the limit on nesting.
 
+The query parser of each dialect calls these functions, so that the shared syntax means the same in all of them.
+
 Rule 1: `AND` between two terms is skipped while it is a stop word, because RedisVL joins its filters with it.
 """
 

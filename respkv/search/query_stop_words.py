@@ -1,5 +1,8 @@
 """Decides which stop words of a query are skipped.
 
+Stop words are very common words, such as "the". The functions here rewrite the parsed query. A stop word is *bare* if
+it is written as a plain term.
+
 Rule 1: A bare stop word is skipped beside a required word of its intersection, or as an alternative to other words.
 Everywhere else it is looked up as a `Literal`, and so is a phrase, a parameter or a field filter of only stop words.
 """

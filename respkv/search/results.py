@@ -1,5 +1,8 @@
 """The results that nodes send each other, and their merging. The order of fields is part of the wire format.
 
+Each replica answers a query for some partitions. The coordinator joins their hits, or their statistics for FT.INFO,
+into one result.
+
 Rule: This file imports neither numpy nor the stemmer.
 """
 

@@ -1,5 +1,8 @@
 """A segment is a small index of its own. Its size bounds the time of a query step, and of resizing an array.
 
+A `Segment` stores documents as rows, with columns for their fields. A `View` is the snapshot of a segment that one
+query reads.
+
 Rule 1: Rows are only appended. A changed document gets a new row, and the old row keeps its values and is stamped dead.
 So a query that remembers the number of rows and the stamp sees a snapshot, however long it runs.
 Rule 2: No numpy view of an `array` may be held across a yield, because the array cannot grow while the view exists.

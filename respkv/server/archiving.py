@@ -1,5 +1,8 @@
 """Runs the child process that ships the archive of a node (`children.shipper`), and limits what is kept for it.
 
+The archive is the continuous backup for point-in-time restores. Uploading runs in its own process. Until a file is
+uploaded, a hard link keeps it on disk, even if the node has deleted it.
+
 Rule 1: Nothing that happens to the archive ends the node or holds up a client.
 Rule 2: Links keep the segments and tables that are not shipped yet. They are given up before the node would refuse
 writes because of them. The archive then has a gap, and begins a new chain.

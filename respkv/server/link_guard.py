@@ -1,5 +1,8 @@
 """Applies a changed secret, `tls-cluster` or certificate to the links that are open.
 
+A link between nodes is authenticated only when it opens. So after credentials have changed, `LinkGuard` checks the open
+links against the new settings, and renews or closes them.
+
 Rule 1: A link that the policy does not accept any more is closed. CONFIG SET refuses a change that would do this to a
 live member, because the operator has skipped a step then.
 Rule 2: After a change, a node renews the links that it has dialled (see `links`). It also renews one when the link in

@@ -1,5 +1,8 @@
 """Keeps a link to each known address: connects, authenticates, hands over the socket, and reconnects.
 
+A *link* is a connection on which this node sends frames to a peer. This file is the dialling side. Its *proof* is the
+handshake message that authenticates it.
+
 Rule 1: attempts overlap. An attempt has enough time for a far node, and new ones begin often enough to find a node soon
 after its return.
 Rule 2: only one attempt sends its proof, because the listener replaces the link of a node with each newer one.

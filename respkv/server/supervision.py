@@ -1,5 +1,8 @@
 """What init systems need from a process: going into the background, a pid file, and reports to systemd or Upstart.
 
+This file implements the directives `daemonize`, `pidfile` and `supervised`. `Supervision` reports whether the node is
+loading, ready, stopping or has failed.
+
 Rule 1: `daemonize` forks, so it comes before any thread starts and before RocksDB opens.
 Rule 2: The pid file is written while the directory is locked. A second start must not replace the pid of a live node.
 """

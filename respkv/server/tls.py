@@ -1,5 +1,8 @@
 """TLS: the certificates of a node, and sockets that encrypt.
 
+`Certificates` reads the configured files, and provides the contexts for new connections. `TlsSocket` wraps a connected
+socket.
+
 Rule 1: Channels use a `TlsSocket` like any other non-blocking socket. So plain connections pay nothing for TLS.
 Rule 2: `recv` decrypts all that it has received, except for an incomplete record. epoll would not report what was left.
 """

@@ -1,5 +1,8 @@
 """A simulated archive: the bases of all nodes, and their logs since then. It restores the cuts of past moments.
 
+It stands in for the real archive in a simulated run, so that point-in-time restores are checked under faults. A *base*
+is a snapshot of a node's tables, and a *cut* is the merged data of all nodes at one time.
+
 Rule 1: a node logs notes from the first turn of each process on. Its log goes on across restarts.
 Rule 2: a directory that is set aside, damaged or replaced ends its holds, and needs a new base.
 Rule 3: a base can restore a moment only if notes were logged between the base and that moment.

@@ -1,5 +1,8 @@
 """Keys that are written once and never changed, so that their copies can be counted in the stores of all regions.
 
+These *canaries* check the promises of replication between regions. They are written during the load, and the checks
+look at which nodes have each one, and when.
+
 Rule 1: at a reply, W nodes of the own region have the write, and so have W nodes of as many regions as were asked for.
 `WAIT` reports no more copies than there are.
 Rule 2: while a region lacks an acknowledged write, the lag to it is at least the age of that write.

@@ -1,5 +1,7 @@
 """An operator edits the files of nodes and restarts them, while another operator sends CONFIG SET.
 
+Both change shared directives, so their changes can conflict. The rules below are checked at the end of the run.
+
 Rule 1: In the end all nodes have the same value of a directive.
 Rule 2: An edit replaces the value that its node had saved. With `edit-quorum majority`, that is checked for an edit of
 all files, and the file of one of several members must change nothing.

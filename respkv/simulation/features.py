@@ -1,5 +1,8 @@
 """The features that mixed seeds draw, and which pairs of them a run has exercised.
 
+Bugs often need two features at once. So a run records when each feature had an effect, which shows the combinations
+that the seeds really cover.
+
 Rule: a feature counts when it has an effect, not when it is drawn. Two features meet if their effects are at most
 `MEETING_S` apart. Those of `OF_KEYS` meet shards only by their effects on the keys of shards.
 """

@@ -1,5 +1,7 @@
 """Checks of hashes whose fields expire. Each field is added once, and `elements` checks that it is not lost early.
 
+The checks compare each read of a field with the expiry times that requests have set, or may have set.
+
 Rule 1: a field is not read after the latest time that any request may have given it, unless it may have none.
 Rule 2: a field whose expiry was put off in time stays until the new one, whatever was set before.
 """

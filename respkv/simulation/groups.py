@@ -1,5 +1,8 @@
 """Checks of consumer groups. The streams of the family `g` have one group each, and nobody removes their entries.
 
+A `Story` records what clients did with one stream and its group. The rules below are checked against it at the end of
+the run.
+
 Rule 1: a group gets every entry: at the end each one is pending, waits to be delivered, or was acknowledged.
 Rule 2: on a healthy cluster it gets each entry once, and never again after it was acknowledged.
 Rule 3: XAUTOCLAIM never takes an entry for a deleted one.

@@ -1,5 +1,8 @@
 """Checks of what clients were told against what the configuration promises.
 
+After a run, the history of requests and replies is checked: what reads returned, the final values, and that every
+request was answered in time.
+
 Rule 1: a check demands only what is promised. Clients may rely on the order of two writes if their quorums share a
 replica that remembers the first. Otherwise clocks decide, and the checks allow for their skew.
 Rule 2: a request that timed out may take effect at any later time. A request that was refused never does.

@@ -1,5 +1,8 @@
 """Virtual time: a queue of events, and a trace of what happened.
 
+A simulated run never waits for a real clock. `Schedule` jumps from one event to the next, so the same seed always gives
+the same run. `Trace` records it.
+
 Rule: everything that happens is an event of this queue. Events at the same time run in the order in which they were
 added.
 """

@@ -1,5 +1,8 @@
 """Checks the indexes of a healed cluster at rest.
 
+Once the faults are healed and the load has stopped, search has to be exact. `search_promises` has the weaker checks for
+queries during the load.
+
 Rule 1: all nodes have the same definitions and aliases.
 Rule 2: every node answers random queries as the naive filter does over the documents that clients can read.
 Rule 3: the index of each node has exactly the documents of its store, including those that no query asks this node for.

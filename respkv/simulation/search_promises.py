@@ -1,5 +1,8 @@
 """Checks the replies of queries against the table "What a query sees" in docs/search.md.
 
+These are the queries that ran during the load. Each reply is compared with the states that its documents may have had
+at that time (see `search_story`).
+
 Rule 1: always, a reply has no key twice, and each document in it matches the query and is as fresh as a read.
 Rule 2: always, a query about the old documents gets the exact answer, or an error.
 Rule 3: without faults, and while nodes join, leave or restart in order, a query gets no error, and sees every write

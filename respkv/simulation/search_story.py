@@ -1,5 +1,8 @@
 """What clients did with one index and its documents, and which states of a document a query may see.
 
+This is the model against which `search_promises` checks replies. The workload follows the rules below, so that the
+possible states can be computed.
+
 Rule 1: each key has one writer, which stays in its region, and waits between two writes for longer than the clock skew.
 Rule 2: a write without a clear outcome, and one that sets an expiry, is the last one of its key.
 So the states of a document form a sequence, as long as each write has seen the one before it.

@@ -1,5 +1,7 @@
 """Clients that read an index through cursors. Each page is read on a new connection to any node of the region.
 
+A *walk* reads one cursor from its first page to its last. It checks that cursors survive faults and a change of node.
+
 Rule: A walk that reaches its end has each old document exactly once, in the order that it has asked for. A client
 repeats a READ that has failed, or whose reply was lost. It gives up if the cursor is gone.
 """

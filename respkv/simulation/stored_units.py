@@ -1,5 +1,8 @@
 """Reads large collections for the checks: from a node's memory where it has them, and otherwise from its disk.
 
+A large collection is stored in *units*, of which only some are in memory. The checks need all its elements, and must
+not disturb the node by reading them.
+
 Rule: Nothing here brings a unit into memory, notes its use, or counts as a read of the node. So a seed plays the same
 events with and without a check.
 """

@@ -1,5 +1,7 @@
 """An operator asks for the hot and the large keys during the load, and the check of the lists at rest.
 
+`TopKeys` sends RESPKV HOT and RESPKV LARGE to random nodes, and checks the rules below.
+
 Rule 1: Whatever fails, the commands are answered in time, and no node goes on counting afterwards.
 Rule 2: At rest, the list of large keys has only keys that exist. No leader holds a string in memory that is longer than
 the first of them, unless the reply says that keys of that size may be missing.

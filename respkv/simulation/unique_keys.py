@@ -1,5 +1,8 @@
 """Commands of several steps on keys that are written once, and the check that "nothing was done" is true.
 
+Each key is written only once, so its presence at the end shows which commands took effect. That exposes a command that
+was reported as refused but has changed something.
+
 Rule 1: an acknowledged key is there in the end, unless a command that may remove it was not refused. This also holds if
 its database has changed between available and linearizable meanwhile, or has got other shards.
 Rule 2: a refused command has written no key, and has caused no keyspace event.

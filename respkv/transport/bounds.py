@@ -1,5 +1,8 @@
 """Limits on the length of messages between nodes. They follow from `proto-max-bulk-len` and `peer-queue-limit`. Pure.
 
+The functions here say how long a record may be, how many bytes may wait for a peer, and how much extra time a long
+transfer gets.
+
 Rule 1: Long requests are split or refused before they are queued, so that they do not break the link.
 Rule 2: The sender and the receiver apply the same limits, because both directives belong to the cluster.
 """

@@ -1,5 +1,8 @@
 """Adds bases, which are snapshots of the tables, to the chain of a running node.
 
+A restore replays a node's log onto a base, so a recent base keeps restores short. This file decides when a new base is
+due, uploads the chunks that the archive lacks, and lists the base in the chain's index.
+
 Rule 1: A base can restore only moments after it was complete. So it carries the clocks of a note that was logged later.
 Rule 2: A base has its own copy of the log up to that note. An idle node keeps a segment for days, and a restore would
 otherwise need all pieces of that time.

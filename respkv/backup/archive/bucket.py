@@ -1,5 +1,8 @@
 """Stores the objects of an archive in S3, with obstore, which is an extra.
 
+`Bucket` reads, writes, lists and deletes the objects below one prefix. It is the counterpart of `storage`, which keeps
+an archive in a directory.
+
 Rule 1: Credentials come from the environment, and no error shows them.
 Rule 2: Any answer may come from a proxy. obstore takes each 404 for a missing object, and a page of HTML for an empty
 listing or a stored object. So an object counts as stored only if the answer has its MD5 or it can be read back, and as

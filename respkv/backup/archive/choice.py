@@ -1,5 +1,8 @@
 """Chooses what to restore from an archive: the cluster, its chains, and the moment. Pure.
 
+An archive can hold several clusters, and each can be restored only to certain times. `choose` turns the user's
+`Request` into a `Choice`, or says why it is refused.
+
 Rule 1: An ambiguous request is refused, and the refusal lists the choices.
 Rule 2: The cluster is chosen before the time. A cluster is not chosen merely because no other one covers the time.
 Rule 3: `latest` is the last moment with all acknowledged writes, and is refused if the archive has later writes.

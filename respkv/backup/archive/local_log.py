@@ -1,5 +1,8 @@
 """Reads the log of a running node for the archive.
 
+The process that uploads the log runs beside the node, which keeps appending to segments and deleting old ones.
+`LocalLog` finds each segment in the log or in a *hold*, a directory of hard links, and reads it in pieces.
+
 Rule 1: Only synced bytes are read. After a restart, the node cuts off the rest and writes other records there.
 Rule 2: A segment is looked for in the node's log first, and then in a hold. The node links each segment into the hold
 before deleting it, except segments that it has rejected when starting.

@@ -1,5 +1,8 @@
 """Deletes from an archive what is older than `archive-retention`.
 
+Each node deletes old bases and log pieces while it uploads new ones. A wrong deletion cannot be undone, so the rules
+below guard against wrong clocks and incomplete listings.
+
 Rule 1: An object is old only if both the storage's clock and the node's say so. One wrong clock deletes nothing.
 Rule 2: An object is removed from the index before it is deleted, unless the storage refuses the new index.
 Rule 3: A node keeps its newest base, and never touches the archive of another cluster.

@@ -1,5 +1,8 @@
 """Adds the log of a running node to its chain.
 
+A *chain* is a stretch of one node's log without a gap. `Shipper` uploads ("ships") the log in pieces, maintains the
+chain's index, and saves its progress so that the next process can continue.
+
 Rule 1: A chain has no gap, and each of its segments begins with a clock note. Otherwise the node has run without notes,
 for instance with an earlier release, and nobody can tell when those records were written. A new chain begins then.
 Rule 2: A chain goes on only with the log that it was made from. A machine that was set back to a snapshot writes other

@@ -1,5 +1,8 @@
 """Which moments of an archive can be restored, and which writes were logged after them. Pure.
 
+A *moment* is a stamp of the hybrid clock. This file works out the ranges of moments that the nodes' bases and logs
+cover together.
+
 Rule 1: A node counts for a moment only if its chain reaches beyond it. If the chain ends earlier, the node may have
 kept running and let tombstones be reaped, so its old records could bring deleted keys back.
 """

@@ -1,5 +1,7 @@
 """Stops, kills and starts the nodes of a cluster of `respkv up`, and cuts its regions off.
 
+These are the actions behind the console's controls, with which a user tries out failures on a local cluster.
+
 Rule 1: a node belongs to such a cluster if its configuration lies in the folder of one, on this machine.
 Rule 2: nodes are started by `respkv up`, which also stops them at its end. It runs the link between regions, too.
 """

@@ -1,5 +1,7 @@
 """Asks all nodes how they are, every other second, and keeps the answers of the last minutes.
 
+`Sampler` is the console's view of the cluster. The page and the metrics are built from its samples.
+
 Rule 1: No reply of a node ends the sampling.
 Rule 2: A figure is never older than the last sample. What no node has confirmed in it is unknown.
 """

@@ -1,5 +1,8 @@
 """Says in one line what is wrong with the cluster, and whether clients are served. Pure.
 
+`judge` turns what the console knows about the cluster into a `Verdict`: the headline at the top of the page, and the
+details below it.
+
 Rule 1: A running node is never called lost. `respkv recover` on one side of a network cut would split the cluster.
 """
 

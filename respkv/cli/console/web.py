@@ -1,5 +1,7 @@
 """Serves the page, its data and the metrics for Prometheus.
 
+This is the HTTP server of the console. The page can stop and start nodes, so access to it is restricted.
+
 Rule 1: it listens on the loopback interface only, and answers only requests for a loopback name. Otherwise another site
 could read the answers, by letting its own name lead to this address (DNS rebinding).
 Rule 2: everything but the files of the page and the metrics needs the token, which is only in the address that the

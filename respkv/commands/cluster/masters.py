@@ -1,5 +1,8 @@
 """The node that Sentinel's clients are given as the master of each name, and the message that it has changed.
 
+respkv has no single master, but a client of Redis Sentinel asks for one by name. This file chooses that node, and
+publishes `+switch-master` when the choice changes.
+
 Rule 1: A name stands for the leader of a database. Every node serves every database, so a client with an outdated
 answer only pays for a further hop.
 Rule 2: A node that cannot serve a database names no master for it. The client then asks the next node.

@@ -1,5 +1,8 @@
 """CLUSTER: shows the ring in the form of Redis Cluster.
 
+Cluster-aware clients read a map of slots to masters and replicas. The subcommands here build that map from the ring and
+the live members.
+
 Rule 1: the master of a partition is the first live node of its preference list. So clients that follow the map talk
 straight to a replica, and to another one when it dies.
 Rule 2: all nodes that see the same ring and the same live members return the same map, except for the flag `myself`.

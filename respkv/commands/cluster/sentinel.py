@@ -1,5 +1,7 @@
 """SENTINEL: the subcommands with which clients of Redis Sentinel find their server. `masters` decides what they get.
 
+A node answers as a Sentinel would, so that applications that are configured for Sentinel work without one.
+
 Rule 1: An entry begins with `name`, `ip`, `port`, `runid` and `flags`, in this order. Predis reads them by position.
 Rule 2: A known name without a master gets -IDONTKNOW. After a null, Predis would not ask the next node.
 Rule 3: Except for FAILOVER, these commands are not in @admin and @dangerous, unlike those of Sentinel. Here they

@@ -1,5 +1,8 @@
 """Collects the changes of a command, and checks the limits of a document before it makes the first one.
 
+A JSON command can change many places of one document. It records them in a `Draft` and commits them at the end, so that
+an error leaves the document unchanged.
+
 Rule: Changes are applied in the order in which they were recorded, so each location must be valid after all earlier
 changes. A command therefore changes deeper values first (`deepest_first`).
 """

@@ -1,5 +1,7 @@
 """Count the keys of partitions at a read quorum, without reading the keys where that can be avoided.
 
+Each replica reports its count for a partition. The keys themselves are listed only if the replicas really differ.
+
 Rule 1: replicas whose hash trees have the same root hold the same keys, so either count is right. Equal counts alone
 prove nothing.
 Rule 2: replicas that still differ after a few rounds, and so not by writes on their way, list their keys as for SCAN.

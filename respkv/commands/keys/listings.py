@@ -1,5 +1,8 @@
 """What replicas answer about the keys of a partition, and how the answers of a read quorum are merged. Pure.
 
+Commands such as SCAN and KEYS ask several replicas, because one replica alone may miss a key or still have a deleted
+one. This file has their requests and answers.
+
 Rule 1: a replica lists deleted and expired keys as well, because another one may still have their values.
 Rule 2: values are not sent. The identities of two copies nearly always show which one is newer. If they do not, the key
 is disputed, and has to be read like any other.

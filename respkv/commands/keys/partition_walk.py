@@ -1,5 +1,8 @@
 """Asks the nodes of the cluster for keys, partition by partition.
 
+Commands on all keys, such as SCAN and KEYS, use a `Walk`. It works in rounds, each of which fetches a limited number of
+rows.
+
 Rule 1: each partition is asked of as many nodes as a GET of one of its keys would need, and their answers are merged
 (see `listings`). Answers with equal digests need no merge.
 Rule 2: a round asks for no more rows than a node can look through in a few milliseconds, and ends the turn.

@@ -1,5 +1,8 @@
 """Runs the pipelined scripts of one connection on their leader (see `node.clients.script_pipelines`).
 
+Several scripts travel to the leader as one command, which saves a round trip for each. The leader runs as many as it
+can, in order, and returns their replies.
+
 Rule 1: Each script is a step of its own. If it is undone, those before it stay.
 Rule 2: Only the first script can start again here. Any other one that needs further keys, its text or another turn ends
 the command, and the node of the client sends it again with those behind it.

@@ -1,5 +1,8 @@
 """What `redis-cli --rdb` sends to get a snapshot: REPLCONF and SYNC. `engine.syncs` has their state.
 
+In Redis these commands start replication. respkv supports only the download of an RDB file with the keys of the whole
+cluster.
+
 Rule: A client gets the snapshot only after `REPLCONF rdb-only 1`. A Redis replica would delete its keys to load the
 snapshot, and would do so again after every disconnect.
 """

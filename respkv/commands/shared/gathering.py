@@ -1,5 +1,8 @@
 """Refuses a command that needs more of a collection at once than fits in memory (see `Limits.fits`).
 
+A large collection may be mostly on disk. A command calls one of the `check_*` functions with what it is about to load,
+and gets an error instead of exhausting the node's memory.
+
 Rule 1: A command that may read or remove any number of elements calls one of these checks before it changes anything.
 Its declaration says what to use `instead`. `tests/commands/test_huge_keys.py` tries that for all commands.
 Rule 2: A command that only walks through elements has the same limit, because it holds up its node meanwhile.

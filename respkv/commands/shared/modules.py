@@ -1,5 +1,7 @@
 """The modules of Redis 8 whose commands respkv has built in, as MODULE LIST, INFO and HELLO name them.
 
+respkv loads no modules. It reports them because clients look for a module before they use its commands.
+
 Rule: A module is listed only once all members can run its commands. Client libraries choose features by this list, and
 some cache it.
 """

@@ -1,5 +1,8 @@
 """Which nodes have a port with a given mode, and which of them stand in for the nodes without such a port.
 
+A node can have extra ports on which it acts as a standalone Redis, a Sentinel or a shard of a cluster. Not every node
+needs to have them, so the addresses given to their clients are chosen here.
+
 Rule 1: A client of such a port is redirected only to a port of the same kind, in the same region, and with the same use
 of TLS as this node's port. A node of an earlier release has no such ports.
 Rule 2: Every node serves every key. So a node with the port can stand in for one without it, at the cost of a hop.

@@ -1,5 +1,7 @@
 """The version of Redis that INFO and HELLO name.
 
+During a rolling upgrade, this version depends on the releases that the other members run.
+
 Rule: while a leader of a release before 0.5.0 may get a command, a node names the versions that such releases name.
 Libraries choose their commands by the version, and that leader would refuse the DELEX that releases a lock.
 """

@@ -1,7 +1,10 @@
 """KEEPREF, DELREF and ACKED: what consumer groups mean for the removal of entries.
 
-Rule: an entry that has arrived late, after a network cut, is not acknowledged although its ID is below the position of
-the group. ACKED must keep it.
+These options of the commands that delete or trim entries decide what happens to an entry that a consumer group still
+refers to.
+
+Rule: an entry that has arrived late, after a network partition, is not acknowledged although its ID is below the
+position of the group. ACKED must keep it.
 """
 
 from __future__ import annotations

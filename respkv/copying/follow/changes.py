@@ -1,5 +1,8 @@
 """Receives the names of the keys that change on a server, and queues them in a backlog.
 
+A `Listener` reads the invalidation messages of `CLIENT TRACKING` in a thread. The `Backlog` holds the names, oldest
+first, until the follower copies or compares their keys.
+
 Rule 1: A name leaves the backlog before its key is read. A change during the read then adds it again.
 Rule 2: Whenever names may have been lost, the backlog records a *gap*, and all keys have to be compared.
 Rule 3: A source buffers the names that were not read yet, and counts them against `maxmemory`. So a listener that

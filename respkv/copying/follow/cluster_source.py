@@ -1,5 +1,8 @@
 """Tracks a cluster of respkv as the source of an export. One node answers for all keys, and names all changes.
 
+Before it reports both sides as equal, an export must know that it has seen every write. This file also decides when
+that is so.
+
 Rule 1: Keys are counted with DBSIZE. INFO only counts the copies of one node, and RESPKV STATUS is seconds old.
 Rule 2: A node that is cut off reports nothing, so its writes look as if there were none. Both sides only count as equal
 if the cluster is *settled*: all nodes of all regions are up, and no write is on its way between them.

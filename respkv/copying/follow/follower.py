@@ -1,5 +1,8 @@
 """Decides which keys are copied or compared next, and when all have to be compared again.
 
+`Follower` works through two *backlogs*, the names of the keys that changed in the source and in the cluster, and
+through a *pass*, a scan of all keys.
+
 Rule 1: A key that was written is compared afterwards, unless it is waiting to be copied again.
 Rule 2: A gap in either backlog restarts the pass over all keys, on both sides.
 Rule 3: Nothing is written into a database that had keys of its own, unless the user has allowed it.

@@ -1,5 +1,8 @@
 """Handles what `CLIENT TRACKING` does not report: functions, indexes, and databases that are empty in the source.
 
+The follower learns only of changed keys. `Rest` copies the other definitions itself, and looks for data that only the
+cluster has.
+
 Rule: What only the cluster has may be left from a trial, or may belong to another program. It is deleted with
 `--replace-all`. Otherwise it is reported, and the two sides are not equal.
 """

@@ -1,5 +1,8 @@
 """Tracks the masters of a source, and finds the one that has a key.
 
+The source stays in use during an import, so its masters can restart or fail over. `LiveSource` notices that, and keeps
+listening for changed keys on each master.
+
 Rule 1: Tracking is turned on for a master before anything is read from it.
 Rule 2: A new or restarted master is a gap in the backlog. After a failover it may lack writes that were copied.
 Rule 3: Servers report no keys for SWAPDB, nor for the commands of consumer groups. The call counts in INFO reveal them.

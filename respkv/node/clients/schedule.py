@@ -1,5 +1,8 @@
 """Decides when sessions with waiting commands go on. Pure.
 
+A node serves all clients in one thread, in *turns* of its event loop. `ClientSchedule` keeps that fair and applies
+backpressure: it holds sessions back, and resumes them in a later turn.
+
 Rule 1: No client takes a whole turn: the rest of a long pipeline waits for the next one.
 Rule 2: While many bytes of long values are under way, clients take turns in asking for more.
 Rule 3: While clients are paused, their commands wait, and begin in the order in which they came.

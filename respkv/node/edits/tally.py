@@ -1,5 +1,8 @@
 """Decides on one line from the votes of the members whose files have it. Pure.
 
+A *line* is one user or shared directive in the configuration files. A member whose line was edited *proposes* the new
+value. The *baseline* is what the files last agreed on.
+
 Rule 1: A proposal is carried out if most members make it. With `edit-quorum one`, one member is enough, unless the edit
 looks like a wrong file.
 Rule 2: It is also carried out if all members have the line. Some of them may have joined with it.

@@ -1,5 +1,8 @@
 """Adds nodes to the ring that ask to join. Pure.
 
+`Newcomers` collects the requests to join, and proposes a ring with the new members. Partitions move to them afterwards
+(see `repair.rebalancing`).
+
 Rule 1: nodes that ask at about the same time are added together, by the node that decides about changes of the ring.
 The others add them only if it does not.
 Rule 2: a node that has stopped asking is not added, because a member that is away keeps all partitions from moving.

@@ -1,5 +1,8 @@
 """Follows which nodes can be reached, and updates the routes of requests. Pure.
 
+`Topology` combines the open links, the members' states from gossip and the cluster's settings into the route table that
+coordinators use.
+
 Rule 1: A node is asked for data only while the link to it is open and it is not DOWN.
 Rule 2: When this changes, the routes are updated before the next request is coordinated.
 Rule 3: A node that learns that a node stops, changes its rank, or begins or ends to refuse writes or to abstain from

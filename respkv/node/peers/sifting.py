@@ -1,5 +1,8 @@
 """Goes through the rows of partitions for the RPC "sift", which SCAN and KEYS send. Pure.
 
+This is the replica's side. It filters keys by pattern and type, and returns a digest with which the coordinator sees
+whether the replicas agree (see `commands.keys.listings`).
+
 Rule 1: The pattern is applied first. A row that does not match costs nothing more.
 Rule 2: The digest covers all matching rows, also those of deleted and expired keys and of other types. So replicas
 with equal digests would give equal answers to "list".

@@ -1,5 +1,8 @@
 """Chooses keys that this node leads, and deletes them from all replicas, until they fit a quota. Pure.
 
+This is eviction as in a Redis cache: the keys are lost. A `Quota` limits the bytes of some partitions, and `Eviction`
+enforces it in short steps.
+
 Rule 1: A key is evicted by a command on its leader, like any deletion. A dropped copy would only be repaired.
 Rule 2: A key that was written after it was chosen stays. See also `Keyspace.evict`.
 """

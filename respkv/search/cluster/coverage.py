@@ -1,5 +1,8 @@
 """Asks one replica of each partition of a database. Pure.
 
+Each node indexes only the keys that it holds, so a query has to reach all partitions. `Coverage` chooses the replicas,
+and retries with others until every partition has an answer.
+
 Rule 1: Each partition is covered by exactly one accepted answer. A round asks only for the partitions still missing.
 Rule 2: The leader is asked first, because it has run every acknowledged write of a hash or a document. Another replica
 is asked while the leader lacks hinted writes, or if the leader refuses. Fallbacks and replicas that are still copying

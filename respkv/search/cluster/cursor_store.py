@@ -1,5 +1,8 @@
 """Keeps the state of cursors on several nodes of a region, so that any node can continue one. Pure.
 
+A cursor lets a client read a long result page by page. The client may send each read to a different node, and the node
+that served the last page may be down.
+
 Rule 1: After each page, the state goes to all nodes that have a copy, and to further ones until there are `COPIES`.
 Rule 2: Each read asks all live nodes, because the local copy may be outdated.
 Rule 3: Saving never fails. Otherwise a read could fail after it has advanced some copies.

@@ -1,5 +1,8 @@
 """Keeps this node's indexes in step with their definitions and the change feed, within `maxmemory`. Pure.
 
+`Indexes` builds and drops the local indexes as definitions change, and passes them the keys that the store reports as
+changed.
+
 Rule 1: An index has all documents that the node holds, so the node can answer at once when it takes over a partition.
 Rule 2: Indexes cannot be evicted from memory. Once they fill `maxmemory`, leaders refuse writes that add to indexed
 keys (see `OpenCollections.pins`). Existing keys and writes replicated from other leaders cannot be refused. So when its

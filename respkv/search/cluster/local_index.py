@@ -1,5 +1,8 @@
 """One index of this node, with its backlog of changed keys. Pure.
 
+Indexing is asynchronous. `LocalIndex` queues the changed keys that its definition covers, and indexes them in the
+background, for a limited time in each turn.
+
 Rule 1: A write only queues ("notes") its key. The index reads the current value later, so no write waits for an index.
 Rule 2: Keys are read in the order in which they were noted. A query waits for the keys noted before it arrived.
 """

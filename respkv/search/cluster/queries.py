@@ -1,5 +1,7 @@
 """Coordinates queries: asks replicas, merges their hits, and checks the page with the usual quorum. Pure.
 
+This is the coordinator's side of FT.SEARCH and FT.AGGREGATE. `server` is the side of the replicas.
+
 Rule 1: A hit is returned only if the key's leader confirms the indexed identity, or if the newer document still
 matches.
 Rule 2: Each node is asked for a few spare hits. If more of a node's hits have changed than it sent spares, a hit that

@@ -1,5 +1,8 @@
 """Answers questions from the indexes of this node. Pure.
 
+This is the replica's side of a query, and `queries` is the coordinator's. A *question* is the request to search some
+partitions. The rules below keep the answer from missing acknowledged writes.
+
 Rule 1: A node answers only for partitions of which it is a complete replica in the coordinator's ring. It checks this
 before and after the search.
 Rule 2: Before the node answers, the index has read every change that the store had when the question arrived.

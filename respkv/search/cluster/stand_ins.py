@@ -1,5 +1,7 @@
 """Decides which queries the index from before an FT.ALTER may answer while the wider one is built. Pure.
 
+FT.ALTER builds a new index with the added fields, which takes time. Meanwhile the former index stands in for it.
+
 Rule: A query that needs a new field is never answered without it. A word without a field needs all TEXT fields.
 """
 

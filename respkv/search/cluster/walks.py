@@ -1,5 +1,8 @@
 """Goes through any number of hits or rows in rounds, each of which continues behind the previous one. Pure.
 
+A result that is too large for one answer is paged: each round asks the replicas for the hits after the last position,
+and merges them.
+
 Rule 1: A round asks each replica for its first hits or rows behind a position. Only the first of the merged ones are
 used, because further ones may have gaps.
 Rule 2: The position is where the index has sorted a hit, even if the check finds a newer document.

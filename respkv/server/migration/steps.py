@@ -1,5 +1,8 @@
 """Turns a directory of format 1 into one of format 2.
 
+`migrate` runs at each start, before the small files of the data directory are used. It must survive a crash at any
+point.
+
 Rule 1: Each step replaces or deletes one small file atomically, and the content of a file tells its format. So the next
 start goes on where a migration was interrupted. The log and the tables are not touched.
 Rule 2: The ring is replaced before the shared config, because converting it needs the old config. The steps before it
