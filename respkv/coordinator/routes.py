@@ -113,8 +113,7 @@ class Route:
         self.stored_set = frozenset(primaries)
         """The nodes that writes are sent to."""
         self.primary_set = core = frozenset(placement.counting)
-        """The nodes in `stored_set` that count for quorums. New replicas that still copy the data can only be
-        fallbacks."""
+        """The nodes in `stored_set` that count for quorums. New replicas that still copy can only be fallbacks."""
         self._sizes = placement.sizes
         self.spare = len(core) - min(self._sizes, default=0)
         """While partitions move: how many more nodes count than before, or than afterwards."""
