@@ -1,16 +1,24 @@
-"""A key that is more than a plain string: its elements, and what is needed to merge them with another copy. Pure.
+"""A CRDT for every key that is more than a plain string: a hash, a set, a list, a counter and so on. Pure.
 
-Rule 1: An entry that only one copy has stays, unless the other copy has seen its write. Then it was removed there. So
-removed elements leave nothing behind.
-Rule 2: Every change, also a removal, takes a new version. So copies that have seen the same writes hold the same
-elements, and hash trees compare only what was seen.
-Rule 3: Only the leader of a key changes it. What it has changed since the last `take_deltas` becomes one delta: a
-collection with the changed elements only, which any copy can merge.
-Rule 4: A collection hides its elements once it has expired. Only the leader removes them, before its next write.
-Rule 5: Each replica drops the value of a plain string when it expires. That is no removal: a counter that was made of
-the string may have got a later expiry. So a merge forgets that this copy has seen the value, and can bring it back.
+Each replica holds a copy of the key as a `Collection`. The leader changes its copy and sends deltas to the other
+replicas, which merge them in any order. A copy has one *part* for each type. A part maps names (fields, members) to
+*cells*, and a cell holds *entries*: values tagged with the version that wrote them (see `elements.cells`). A *version*
+is a timestamp (*stamp*) plus an *actor*, which is one run of a node's process. The copy's causal context records which
+versions it has seen (see `elements.causal_context`).
 
-Its bytes are a record of the form COLLECTION (see `versions.records`). The part before the elements is its identity.
+Rule 1: A merge keeps an entry that only one copy has, unless the other copy has seen its write. In that case the other
+copy has removed it. So removed elements need no tombstones.
+Rule 2: Every change, including a removal, takes a new version. So copies that have seen the same writes hold the same
+elements, and hash trees only need to compare causal contexts.
+Rule 3: Only the leader of a key changes it. Its changes since the last `take_deltas` become one delta: a collection
+with only the changed elements, which any copy can merge.
+Rule 4: An expired collection hides its elements. Only the leader removes them, before its next write.
+Rule 5: Each replica drops the value of a plain string when it expires. That does not count as a removal, because
+another copy may have turned the string into a counter with a later expiry. So a merge forgets that this copy has seen
+the value, and can bring the value back.
+
+A collection is serialized (*packed*) as a record of the form COLLECTION (see `versions.records`), and deserializing is
+called *opening*. The record's header, with the causal context and the expiry, is its *identity*. The elements follow.
 """
 
 from __future__ import annotations
@@ -79,15 +87,24 @@ from respkv.versions.records import (
 
 UndoState = tuple[CausalContext, bytes, dict[tuple[int, bytes], list[bytes]], bytes, int, bool]
 Savepoint = tuple[dict[int, Part], Cell | None, UndoState, tuple[int, int, int], bool]
-"""What a collection was: its parts, the string among them, the fields that `go_back` names, the lengths of its lists,
-and whether it was large."""
+"""The state that `go_back` restores.
+
+It holds the parts, the string's cell, the `UndoState`, the positions in the lists of deltas and of replaced cells,
+and whether the collection was divided into sections.
+"""
 DELTA_TIMER: Final = pack_timer(first_due_ms=0, last_expiry_ms=FOREVER)
-"""The timer of a delta with deadlines. It keeps `packed` from merging the delta, which would leave a wrong timer."""
+"""The timer in the header of a delta that carries field deadlines.
+
+It stops the fast path in `packed` from merging the delta, which would leave a wrong timer in the record.
+"""
 MERGED: Final = 0
 OWN_DISCARDED: Final = 1
 OTHER_DISCARDED: Final = 2
-"""The outcomes of a merge. The last two say which copy had expired, and was discarded with writes that the other one
-has not seen (see `had_expired_before`)."""
+"""The outcomes of a merge.
+
+The last two say which copy was discarded because it had expired, although it had writes that the other copy has not
+seen (see `had_expired_before`).
+"""
 _TIMER_AND_INTERVAL: Final = b"\x00\x02" + DELTA_TIMER
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -113,31 +130,32 @@ class Collection(Parts):
     def __init__(self, context: CausalContext) -> None:
         super().__init__(context)
         self.expiry = NO_EXPIRY
-        """The version of its last change, the stamp of that change again, and its time in unix ms. A later SET removes
-        it.
+        """The key's expiry: the version that set it, that version's stamp again, and the expiry time in unix ms.
 
-        The expiry of a plain string has the version of that string instead.
+        A later SET removes the expiry. For a plain string, the version is the version of the string.
         """
         self.gone: dict[tuple[int, bytes], list[bytes]] = {}
-        """(type, name) -> versions that were removed before this copy has seen their writes. Some may have been seen by
-        now."""
+        """Early removals: (type, name) -> the versions of entries whose removal arrived before their write.
+
+        Some of these writes may have arrived since. `forget_seen_removals` prunes them.
+        """
         self._changing = b""
-        """The actor that has changed it since the last delta, or empty."""
+        """The actor that has changed this copy since the last delta, or empty."""
         self._after = 0
         """The stamp of the actor's last write before these changes."""
         self._is_cleared = False
         self._deltas: list[bytes] = []
         self._replaced: list[tuple[Part, Changes]] = []
-        """The cells that were replaced since the last `take_deltas`. Each `savepoint` begins new items."""
+        """The undo log: the cells replaced since the last `take_deltas`. Each `savepoint` starts new items."""
         self._told = 0
-        """How many items of this list the deltas have told."""
+        """How many items of `_replaced` are already included in deltas."""
         self.bytes = 0
-        """About how much memory it took when it was measured last. Kept by `storage.open_collections`."""
+        """The approximate memory use at the last measurement. Set by `storage.open_collections`."""
         self.pinned_bytes = 0
         self.unstored_bytes = 0
-        """What a large collection had of that which cannot leave memory, and which can after the next freeze."""
+        """For a large collection: the bytes that cannot be evicted from memory, and those that can once on disk."""
         self.shed: list[Part] = []
-        """Large parts that were removed. Freeing them at once would take too long."""
+        """Large parts that were removed and wait to be freed in steps. Freeing them at once would take too long."""
 
     # --- what clients see
 
@@ -150,7 +168,7 @@ class Collection(Parts):
         return 0
 
     def expire_at_ms(self) -> int:
-        """Return when it expires, or FOREVER."""
+        """Return when the key expires, or FOREVER."""
         return int.from_bytes(self.expiry[TIME_IN_EXPIRY_AT:], "big") if self.expiry != NO_EXPIRY else FOREVER
 
     def string(self) -> bytes | None:
@@ -161,7 +179,7 @@ class Collection(Parts):
     # --- changes by the leader
 
     def begin(self, version: bytes) -> None:
-        """Begin a change. Its version has to be later than all that this copy has seen."""
+        """Begin a change. `version` must be later than every version that this copy has seen."""
         actor, stamp = version[ACTOR_AT:], stamp_at(version, 0)
         if self._changing == actor:
             self.context.intervals[actor][-1] = stamp
@@ -170,7 +188,7 @@ class Collection(Parts):
         self._changing, self._after = actor, self.context.extend(actor, stamp)
 
     def part(self, kind: int, version: bytes) -> Part:
-        """Begin a change, and return the elements of one type to change them."""
+        """Begin a change, and return the part of one type for writing."""
         self.begin(version)
         part = self._part_of(kind)
         part.version, part.context = version, self.context
@@ -185,19 +203,19 @@ class Collection(Parts):
         return part
 
     def link_parts(self) -> None:
-        """Let the hidden parts follow the others. Call it whenever `parts` has changed."""
+        """Connect the hidden parts to the parts that they describe. Call this whenever `parts` has changed."""
         for hidden in KINDS.hidden:
             hidden.link(self.parts)
 
     def parts_count(self) -> int:
-        """Return how many types it has, without the hidden ones."""
+        """Return the number of parts, not counting hidden ones."""
         count = 0
         for kind in self.parts:
             count += kind in KINDS.visible
         return count
 
     def has_former_life(self) -> bool:
-        """Return whether a key that clients do not see has something to remove before it is written again."""
+        """Return whether a deleted or expired key has leftover cells or an expiry to clear before the next write."""
         for kind, part in self.parts.items():
             if kind in KINDS.visible or (kind != RECEIPTS and len(part)):
                 return True
@@ -207,7 +225,10 @@ class Collection(Parts):
         return has_deadlines(self)
 
     def again(self, kind: int, actor: bytes, *, stamp: int) -> Part | None:
-        """Return `part` for a further change since the last delta, or None if there is more to check."""
+        """A fast path of `part`, for an actor that has already changed this part since the last delta.
+
+        Returns None if the caller has to take the full path, for example because the key expires or has several types.
+        """
         part = self.parts.get(kind)
         if part is None or actor != self._changing or not len(part.cells):
             return None
@@ -220,7 +241,7 @@ class Collection(Parts):
         return part
 
     def clear(self, version: bytes) -> None:
-        """Remove all elements that this copy has seen, without looking at them. So it leaves no new receipts."""
+        """Remove all elements that this copy has seen, without reading them. This writes no receipts."""
         self.begin(version)
         self._remove_elements()
         self._is_cleared = True
@@ -228,9 +249,10 @@ class Collection(Parts):
             self.set_expiry(version, FOREVER)
 
     def keep_only(self, kind: int, ranks: list[tuple[int, int]]) -> None:
-        """Remove all cells of a list or a stream but those in some ranges of ranks, without looking at the others.
+        """Trim a list or a stream to some ranges of ranks, without reading the removed cells.
 
-        A change has begun. The cells keep their versions. As after `clear`, the delta is all that is left.
+        A change must have begun. The kept cells keep their versions. As after `clear`, the delta is the whole remaining
+        collection.
         """
         part = self.parts[kind]
         kept: dict[bytes, Cell] = {}
@@ -252,7 +274,7 @@ class Collection(Parts):
             self._part_of(kind).replace(name, cell)
 
     def early_cells(self, seen: CausalContext) -> dict[tuple[int, bytes], Cell]:
-        """Return the hidden cells that outlast a removal of all elements that were `seen`, by type and name."""
+        """Return, by type and name, the hidden cells that survive the removal of all elements in `seen`."""
         found: dict[tuple[int, bytes], Cell] = {}
         for hidden in KINDS.hidden:
             part = self.parts.get(hidden.code)
@@ -262,7 +284,7 @@ class Collection(Parts):
         return found
 
     def needs_receipts(self, actor: bytes) -> bool:
-        """Return whether an actor has to `remove_each` element instead of calling `clear`. It may look at all."""
+        """Return whether `actor` must delete the key with `remove_each` instead of `clear`. This may read all cells."""
         if RECEIPTS in self.parts:
             return True
         intervals = self.context.intervals
@@ -271,7 +293,7 @@ class Collection(Parts):
         return any(has_receipts(kind) and has_other_totals(part.cells, actor) for kind, part in self.parts.items())
 
     def remove_each(self, version: bytes) -> None:
-        """Do what `clear` does, but leave receipts. The delta does not repeat the earlier ones."""
+        """Remove all elements one by one, and write receipts. Unlike with `clear`, the delta omits older receipts."""
         self.begin(version)
         early = self.early_cells(self.context)
         for kind in [kind for kind in self.parts if kind != RECEIPTS]:
@@ -286,7 +308,7 @@ class Collection(Parts):
             self.set_expiry(version, FOREVER)
 
     def leave_receipts(self) -> None:
-        """Write the receipts for the totals that the present command has removed (see `Part.reset`)."""
+        """Write the receipts for the totals that the current command has removed (see `Part.reset`)."""
         for kind, part in list(self.parts.items()):
             reset, part.reset = part.reset, None
             for name, total in reset or ():
@@ -294,7 +316,7 @@ class Collection(Parts):
                 self.receipts().write(kind, name, total, may_continue=may_continue)
 
     def receipts(self) -> Receipts:
-        """Return the receipts, to write them as a part of the present change."""
+        """Return the part with the receipts, for writing in the current change."""
         part = self.changing(RECEIPTS)
         assert isinstance(part, Receipts)
         return part
@@ -303,10 +325,10 @@ class Collection(Parts):
         return self.part(kind, stamped(self.context.intervals[self._changing][-1], self._changing))
 
     def end_at(self, stamp: int, version: bytes) -> None:
-        """Remove all elements as a SET at an earlier stamp would: also the expiry, and older writes that are unseen."""
+        """Remove all elements and the expiry, as a SET at the earlier `stamp` would. Unseen older writes go too."""
         self.clear(version)
         self.context.raise_floor(flushed_floor(pack_stamp(stamp + 1)))
-        # The values of some early deadlines are below the floor now.
+        # The new floor covers the values that some early deadlines were waiting for, so those deadlines go too.
         self._remove_elements()
         self.expiry = NO_EXPIRY
 
@@ -316,13 +338,13 @@ class Collection(Parts):
         self.expiry = version + version[:STAMP_BYTES] + at_ms.to_bytes(8, "big")
 
     def take_deltas(self) -> list[bytes]:
-        """Return what was changed since the last call, as records for the other copies."""
+        """Return the changes since the last call as packed deltas for the other replicas."""
         self._end_change()
         deltas, self._deltas, self._replaced, self._told = self._deltas, [], [], 0
         return deltas
 
     def peek_deltas(self) -> list[bytes]:
-        """Return what `take_deltas` would, but let `go_back` still undo it."""
+        """Return the same deltas as `take_deltas`, but keep the undo log so that `go_back` still works."""
         self._end_change()
         return self._deltas.copy()
 
@@ -334,7 +356,7 @@ class Collection(Parts):
         return dict(self.parts), string, fields, (len(self._deltas), len(self._replaced), self._told), self.is_divided()
 
     def go_back(self, savepoint: Savepoint) -> None:
-        """Undo what was changed since `savepoint`."""
+        """Undo all changes since `savepoint`."""
         self._keep_touched()
         self.parts, string, fields, (deltas_count, replaced_count, self._told), was_divided = savepoint
         self.context, self.expiry, self.gone, self._changing, self._after, self._is_cleared = fields
@@ -342,7 +364,7 @@ class Collection(Parts):
         for part, changes in reversed(self._replaced[replaced_count:]):
             changes.undo(part)
         if string is not None:
-            # SET has merged a plain record into this part, which touches nothing.
+            # SET merges a plain record into this part, which bypasses the undo log.
             self.parts[STRING].replace(b"", string)
         for part in self.parts.values():
             part.context = self.context
@@ -394,7 +416,7 @@ class Collection(Parts):
     # --- merging
 
     def merge(self, other: Collection) -> int:
-        """Take in what another copy, or a delta, knows, and return the outcome. Changes nothing in `other`."""
+        """Merge another copy or a delta into this copy, and return the outcome. `other` is not modified."""
         self._end_change()
         outcome = MERGED
         if not other.parts and other._has_dropped_value_before(self):
@@ -430,7 +452,7 @@ class Collection(Parts):
     def merge_record(self, record: bytes) -> int:
         """Merge a record of any form into this copy, and return the outcome.
 
-        Usually it is the next delta of the leader, which needs no collection of its own.
+        Usually the record is the leader's next delta, which is applied directly without opening it as a `Collection`.
         """
         self._end_change()
         is_delta = (
@@ -473,7 +495,7 @@ class Collection(Parts):
         return seen
 
     def _remove_ranges(self, gone: list[tuple[int, bytes, bytes]]) -> list[tuple[int, bytes, bytes]]:
-        """Apply a delta's removals of whole cells together, for the types that can. Returns the others."""
+        """Apply a delta's removals of whole cells in bulk, where the type supports it. Returns the removals left."""
         left: list[tuple[int, bytes, bytes]] = []
         at = 0
         while at < len(gone):
@@ -485,9 +507,9 @@ class Collection(Parts):
         return left
 
     def _overwrite(self, kind: int, cells: dict[bytes, Cell], versions: bytes) -> dict[bytes, Cell]:
-        """Replace the entries with these versions by the cells of a delta (see `cells.Body`).
+        """Overwrite entries with the cells of a delta. `versions` lists the overwritten entries (see `cells.Body`).
 
-        Returns the cells that are left to merge.
+        Returns the cells that still need an ordinary merge.
         """
         part = self._part_of(kind)
         left: dict[bytes, Cell] = {}
@@ -501,7 +523,10 @@ class Collection(Parts):
         return left
 
     def _exchange(self, place: tuple[int, bytes], versions: list[bytes], theirs: Cell) -> None:
-        """Remove some entries of a cell and add those of a delta, in one step: each one moves a sorted set's member."""
+        """Remove some entries of a cell and add a delta's entries in one write.
+
+        Two separate writes would each move the member in the ranking of a sorted set.
+        """
         kind, name = place
         part = self._part_of(kind)
         mine = part.cells.get(name)
@@ -510,9 +535,9 @@ class Collection(Parts):
         part.replace(name, theirs if left is None and not self.gone else self._with(left, theirs, place))
 
     def had_expired_before(self, other: Collection) -> bool:
-        """Return whether a leader that did not know of this expiry has written the other copy after it.
+        """Return whether the other copy was written after this copy expired, by a leader unaware of the expiry.
 
-        Then only that copy counts.
+        A merge then discards this copy and keeps only the other one.
         """
         if (
             self.expiry <= other.expiry
@@ -520,12 +545,15 @@ class Collection(Parts):
             or other.context.is_within(self.context)
         ):
             return False
-        # If clocks differ, even the stamp of the expiry may be later than its time.
+        # With clock skew, the stamp that set the expiry may be later than the expiry time itself.
         end = max(self.expire_at_ms() << 16, int.from_bytes(self.expiry[STAMP_IN_EXPIRY_AT:TIME_IN_EXPIRY_AT], "big"))
         return int.from_bytes(other.context.newest()[:STAMP_BYTES], "big") > end
 
     def has_forgotten(self, seen: CausalContext) -> bool:
-        """Return whether it has given way since it had seen this. The dropped value of a string (rule 5) is exempt."""
+        """Return whether this copy no longer covers its earlier causal context `seen`, because it was discarded.
+
+        A plain string that has only dropped its value on expiry does not count (rule 5).
+        """
         return not (seen if seen.intervals else CausalContext(version_before(seen.floor))).is_within(self.context)
 
     def _has_dropped_value_before(self, other: Collection) -> bool:
@@ -564,14 +592,17 @@ class Collection(Parts):
             kept.drop_removed(theirs, other.context)
 
     def _loses_most(self, part: Part, other: Collection) -> bool:
-        """Return whether the other copy has seen the writes of most sections, and has few cells. So has a late DEL."""
+        """Return whether a merge with `other` removes more than half of a part, as a delayed DEL does.
+
+        That is the case if the other copy has seen the writes of most sections, but has few cells.
+        """
         later = part.cells.units_with_stamps(after=self.context.common_stamp(other.context), last=STAMP_MAX)
         return other.count() + sum([unit.count for unit in later]) < len(part.cells) // 2
 
     def _begin_anew(self, kind: int, theirs: Cells) -> Part:
-        """Replace a part by one with only the entries that another copy may have, too.
+        """Replace a part with a new one that holds only the entries that the other copy may have too.
 
-        Removing all the rest one by one would take too long, and `go_back` could not undo it after a SET.
+        Removing the other entries one by one would take too long, and `go_back` could not undo it after a SET.
         """
         part = self.parts[kind]
         self._remove_parts([kind])
@@ -583,7 +614,7 @@ class Collection(Parts):
         return kept
 
     def _remove(self, place: tuple[int, bytes], versions: list[bytes]) -> None:
-        """Remove entries that the other copy has removed. Remember those whose writes are still to come."""
+        """Remove entries that the other copy has removed. If a write has not arrived yet, remember its removal."""
         kind, name = place
         part = self.parts.get(kind)
         cell = part.replace(name, None) if part is not None else None
@@ -599,7 +630,7 @@ class Collection(Parts):
             held.sort()
 
     def _with(self, mine: Cell | None, theirs: Cell, place: tuple[int, bytes]) -> Cell | None:
-        """Return a cell with the entries of another copy that this one has not seen."""
+        """Return the cell `mine` plus the entries of `theirs` that this copy has not seen."""
         if mine is None and isinstance(theirs, bytes) and not self.gone:
             return None if self.context.has_seen(theirs[:VERSION_BYTES]) else theirs
         values, totals = entries_of(mine)
@@ -624,7 +655,7 @@ class Collection(Parts):
             self.link_parts()
 
     def raise_floor(self, floor: bytes) -> None:
-        """Take note that this copy has everything up to a version that another one has."""
+        """Record that this copy has all writes up to the version `floor`, which another copy has."""
         self.context.raise_floor(floor)
         self._drop_old_expiry()
 
@@ -634,68 +665,69 @@ class Collection(Parts):
             self.merge(Collection(CausalContext(flushed_floor(below))))
 
     def settle(self) -> None:
-        """Replace the intervals by a floor, when all replicas have this copy and no older write is left anywhere.
+        """Compact the causal context by replacing its intervals with a floor.
 
-        Every entry keeps its version, so a replica that has missed this can still remove it.
+        This is safe only when all replicas have this copy and no older write is left anywhere. Every entry keeps its
+        version, so a replica that has not settled can still remove it.
         """
         self._end_change()
         # Lower than the floor of `collapse`, so that copies with different elements have different identities.
         floor = self.context.newest()
         if self.expiry != NO_EXPIRY:
-            # Below the floor it would be dropped. No other expiry lies between its old version and the new one.
+            # An expiry below the floor would be dropped. No other expiry lies between its old and its new version.
             self.expiry = floor + self.expiry[VERSION_BYTES:]
         self.raise_floor(floor)
 
     def collapse(self, living: frozenset[bytes]) -> None:
-        """Settle as respkv 0.1.0 does, which also makes one value of each cell. Only its leaders ask for this.
+        """Settle as respkv 0.1.0 does, which also reduces each cell to one value. Only 0.1.0 leaders request this.
 
         `living` are the actors that may still add to their totals. The new values get a version that no actor has
-        written, so a copy that has missed this takes them over in a merge, even if it has removed the cell meanwhile.
+        written. So a copy that has missed the collapse adopts them in a merge, even if it has removed the cell since.
         """
         self._end_change()
         floor = self.context.newest()[:STAMP_BYTES] + b"\xff" * 8
-        # In a large collection some entries stay divided, because looking for them would take too long.
+        # In a large collection, cells keep their several entries, because finding them would take too long.
         for part in self.parts.values() if self.count() <= sections.CELLS_MAX else ():
             part.collapse(floor, living)
         if self.expiry != NO_EXPIRY:
             self.expiry = floor + self.expiry[VERSION_BYTES:]
         string = self._only_base()
         if isinstance(string, bytes):
-            # Then it can be stored as a plain string again.
+            # With the floor as its version, the value can be stored as a plain string again.
             self.parts[STRING].replace(b"", floor + string[VERSION_BYTES:])
         self.context = CausalContext(floor)
         self.gone = {}
 
-    # --- bytes
+    # --- serialization
 
     def identity(self) -> bytes:
-        """Return the bytes that equal copies have in common, whatever they hold."""
+        """Return the header of the record. Equal copies have equal identities, so comparing needs no elements."""
         return identity_of(self.context, self.expiry, self.kind(), self._timer())
 
     def _timer(self) -> bytes:
         deadlines = deadlines_of(self)
         if deadlines is None or not len(deadlines):
             return b""
-        # With another type, the key outlives its fields.
+        # If the key also has a part of another type, it still exists after all its fields have expired.
         is_alone = not any(len(part) for kind, part in self.parts.items() if kind != HASH and kind in KINDS.visible)
         return pack_timer(
             first_due_ms=deadlines.first_due_ms(), last_expiry_ms=deadlines.last_expiry_ms() if is_alone else FOREVER
         )
 
     def pack(self) -> bytes:
-        """Return the record. What equals a plain record is stored as one."""
+        """Serialize this copy as a record. If an equivalent plain record exists, that is returned instead."""
         plain = self.plain()
         return self.identity() + self.pack_elements() if plain is None else plain
 
     def pack_elements(self) -> bytes:
-        """Return the part of the record behind the identity."""
+        """Return the body of the record, which follows the identity."""
         cells = {kind: part.cells.together() for kind, part in self.parts.items() if part.cells}
         return _encode((cells, self.removed_early()))
 
     def removed_early(self) -> list[tuple[int, bytes, bytes]]:
-        """Return `gone` as it is packed: (type, name, version) for each.
+        """Return the early removals (`gone`) in their packed form: a list of (type, name, version).
 
-        What was seen meanwhile is dropped here, not at each change.
+        Removals whose writes have arrived by now are pruned here, rather than at each change.
         """
         if self.gone:
             self.forget_seen_removals()
@@ -713,18 +745,18 @@ class Collection(Parts):
         return sum([len(part.cells) for part in self.parts.values()])
 
     def is_divided(self) -> bool:
-        """Return whether it is large: its cells are in more than one section."""
+        """Return whether the collection is large: the cells of some part are divided into several sections."""
         for part in self.parts.values():  # noqa: SIM110 - a generator is slow when compiled
             if part.cells.only is None:
                 return True
         return False
 
     def packed_bytes(self) -> int:
-        """Return about how long all cells are when they are packed."""
+        """Return the approximate serialized size of all cells."""
         return sum([part.cells.size_bytes for part in self.parts.values()])
 
     def plain(self) -> bytes | None:
-        """Return the plain record that means the same, or None if there is none."""
+        """Return the equivalent plain record (a string, a tombstone or ABSENT), or None if there is none."""
         if self.context.intervals or self.removed_early():
             return None
         if self.context.floor == NO_FLOOR:
@@ -765,9 +797,10 @@ def identity_of(context: CausalContext, expiry: bytes, kind: int, timer: bytes =
 
 
 def open_record(record: bytes, *, is_divisible: bool = True) -> Collection:
-    """Return the collection that a record of any form stands for.
+    """Deserialize a record of any form into a collection.
 
-    One that is not `is_divisible` is only read and merged into others.
+    Without `is_divisible` the cells are not split into sections. Such a collection is only for reading and for merging
+    into others.
     """
     if not record:
         return Collection(CausalContext())
@@ -815,7 +848,7 @@ def merge(left: bytes, right: bytes) -> bytes:
     if left[FORM_AT] != COLLECTION and right[FORM_AT] != COLLECTION:
         return vectors.merge(left, right)
     if is_identity(left) or is_identity(right):
-        # Answers to a read. A string that was written over the collection is later.
+        # Replies to a read may lack the elements. A string that has overwritten the collection sorts later.
         return max(left, right)
     merged = open_record(left)
     merged.merge_record(right)
@@ -823,7 +856,7 @@ def merge(left: bytes, right: bytes) -> bytes:
 
 
 def without_flushed(record: bytes, flush_stamp: bytes) -> bytes:
-    """Return what FLUSHALL leaves of a record: nothing that was written below a flush stamp (8 bytes, or none)."""
+    """Return a record without the writes below the stamp of a FLUSHALL (8 bytes, or empty if there was none)."""
     if record < flush_stamp:
         return ABSENT
     if not flush_stamp or record[FORM_AT] != COLLECTION:

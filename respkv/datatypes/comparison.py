@@ -1,13 +1,13 @@
-"""Find what two copies of a large collection lack of each other, without sending either of them. Pure.
+"""Anti-entropy for a large collection: find the differences of two copies without sending either in full. Pure.
 
-Both sides keep their copies as they are at the beginning. One of them asks the other for digests: of a whole type, then
-of the ranges in which they differ, and at last for the cells of ranges with only a few. What either side lacks becomes
-ordinary deltas.
+Both nodes work on snapshots taken at the start. One node asks the other for digests: first of a whole type, then of the
+ranges that differ, and finally for the cells of small ranges. Whatever either copy lacks is turned into ordinary
+deltas.
 
-Rule 1: Deltas follow one another in the order of their stamps, and each tells exactly what was written between two
-stamps. So a copy is right after each of them, and it does not matter if the rest never arrives.
-Rule 2: No copy knows when an entry was removed, so all removals precede the first write. If they are too many for one
-delta, they are told as the changes of a new actor, which writes nothing (`Lack.removal_deltas`).
+Rule 1: The deltas are in the order of their stamps, and each holds exactly the writes between two stamps. So a copy is
+valid after each delta, even if the remaining deltas never arrive.
+Rule 2: No copy knows when an entry was removed, so all removals are sent before the first write. If they do not fit
+into one delta, they are sent as the changes of a new actor that only removes (`Lack.removal_deltas`).
 """
 
 from __future__ import annotations
@@ -41,27 +41,29 @@ from respkv.versions.records import (
 )
 
 RANGES_MAX: Final = 32
-"""A range of several sections is divided into this many."""
+"""A range that spans several sections is split into at most this many subranges."""
 RANGES_OF_SECTION: Final = 16
 CELLS_PER_STEP: Final = 1500
-"""Computing their digests takes half a millisecond."""
+"""Computing the digests of this many cells takes half a millisecond."""
 ENTRIES_PER_DELTA = 500
 BYTES_PER_DELTA: Final = 128 << 10
 REMOVER_PREFIX: Final = b"\xfe\xfe"
-"""The actors of rule 2 begin with this, so that checks can tell them from leaders."""
+"""The prefix of the made-up actors that only remove entries (rule 2), so that checks can tell them from leaders."""
 ENTRY_BYTES: Final = 250
-"""What an entry takes in memory besides its name and its bytes."""
+"""The memory overhead of an entry, besides its name and its bytes."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 Entry = Any
-"""(version, type, name, what it is: REMOVED, VALUE or TOTAL, its bytes).
+"""One difference between the copies: (version, type, name, REMOVED or VALUE or TOTAL, the entry's bytes).
 
-The bytes of a removal are empty, or the removed version if the removal has to wait for a later one."""
+The bytes of a removal are empty. If the removal must wait for a later write, `version` is the version of that write,
+and the bytes are the removed version.
+"""
 REMOVED, VALUE, TOTAL = range(3)
 
 
 class Snapshot:
-    """A copy as it is now, although the collection goes on to change."""
+    """A point-in-time view of a collection. Later changes of the collection do not affect it."""
 
     def __init__(self, collection: Collection) -> None:
         self.context = collection.context.copy()
@@ -74,9 +76,9 @@ class Snapshot:
         return list(self._parts)
 
     def prepare(self) -> Iterator[None]:
-        """Compute the digests of all sections in small steps.
+        """Compute the missing digests of all sections, in small steps.
 
-        Those that the tables have, or that have not changed since the last time, have theirs.
+        Sections that are on disk, or unchanged since the last comparison, already have a digest.
         """
         count = 0
         for page in [page for part in self._parts.values() for page in part.pages if not page.digest]:
@@ -95,10 +97,7 @@ class Snapshot:
         return self._parts[kind].units_in(start, end) if kind in self._parts else iter(())
 
     def cells(self, kind: int, start: bytes, end: bytes) -> dict[bytes, Cell]:
-        """Return the cells from one place up to another, which is not included.
-
-        An empty end stands for the last one.
-        """
+        """Return the cells whose places (see `sections`) are in [start, end). An empty `end` means no upper limit."""
         found: dict[bytes, Cell] = {}
         for low, high, section in self._sections(kind, start, end):
             cells = as_section(section).view()
@@ -113,7 +112,7 @@ class Snapshot:
         return found
 
     def pieces(self, kind: int, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Divide a range into parts of a few sections."""
+        """Split a range into subranges of a few sections each."""
         count = size = 0
         for low, _, section in self._sections(kind, start, end):
             if count >= CELLS_PER_STEP or size >= BYTES_PER_DELTA:
@@ -123,9 +122,9 @@ class Snapshot:
         yield start, end
 
     def digests(self, kind: int, starts: list[bytes], end: bytes) -> list[int]:
-        """Return the digest of each of several ranges that follow one another. That of a range without cells is 0.
+        """Return the digest of each of several adjacent ranges. An empty range has the digest 0.
 
-        Only the pages and sections are read in which a range begins or ends.
+        This reads only the pages and sections in which a range begins or ends.
         """
         sums = [0] * len(starts)
         for page in self._pages(kind, starts[0], end):
@@ -140,16 +139,16 @@ class Snapshot:
         return [total % DIGESTS for total in sums]
 
     def divide(self, kind: int, start: bytes, end: bytes, *, cells_max: int) -> tuple[list[bytes], dict[bytes, Cell]]:
-        """Return the places at which to divide a range, or else its cells.
+        """Return either the places at which to split a range, or the cells of the range.
 
-        The cells are returned if they are short and at most `cells_max`, or if there is only one.
+        The cells are returned if they are small and at most `cells_max`, or if there is only one.
         """
         spans = self._pages(kind, start, end)
         if len(spans) == 1:
             spans = list(self._sections(kind, start, end))
         if len(spans) > 1:
             count, size = max([span[2].count for span in spans]), max([span[2].packed_bytes for span in spans])
-            # So many sections can be listed together.
+            # The number of spans in each subrange: at least as many as can be sent in one reply.
             step = max(-(-len(spans) // RANGES_MAX), min(cells_max // count, BYTES_PER_DELTA // size))
             if step < len(spans):
                 return [start, *[low for low, _, _ in spans[step::step]]], {}
@@ -164,7 +163,7 @@ class Snapshot:
 
 
 def _add_digest(sums: list[int], span: Span, *, starts: list[bytes], end: bytes) -> bool:
-    """Add the digest of a page or a section to that of its range. Returns False unless it lies within one range."""
+    """Add the digest of a page or a section to the sum for its range. Returns False if no one range contains it."""
     low, high, unit = span
     at = bisect_right(starts, low) - 1
     range_end = starts[at + 1] if at + 1 < len(starts) else end
@@ -176,12 +175,12 @@ def _add_digest(sums: list[int], span: Span, *, starts: list[bytes], end: bytes)
 
 
 class Lack:
-    """What one copy, the reader, lacks of another one, the writer."""
+    """The writes and removals that one copy (the reader) is missing and another copy (the writer) has."""
 
     def __init__(
         self, *, reader: Snapshot | Collection, kinds: list[int], writer: Snapshot | Collection, actors: set[bytes]
     ) -> None:
-        """`reader` holds the types `kinds`. `actors` collects those of all entries that either copy lacks."""
+        """`kinds` are the reader's types. `actors` is a shared set that collects the actors of all missing writes."""
         self._reader = reader
         self._writer = writer
         self._actors = actors
@@ -191,7 +190,7 @@ class Lack:
         self._removals: list[Entry] = []
         self._last_found = self._remembered[-1][0] if self._remembered else b""
         self.writes_bytes = self.removals_bytes = 0
-        """What the entries take in memory."""
+        """The memory used by `_writes` and by `_removals`."""
 
     def add(self, entries: list[Entry]) -> None:
         for entry in entries:
@@ -217,11 +216,11 @@ class Lack:
         return removals
 
     def removal_deltas(self, removals: Iterator[Entry], *, actor: bytes, entries_max: int = 0) -> Iterator[bytes]:
-        """Yield deltas that remove entries in the name of an actor that nobody has seen (rule 2)."""
+        """Yield deltas that only remove entries, under a new actor that no copy has seen (rule 2)."""
         actor = REMOVER_PREFIX + actor[len(REMOVER_PREFIX) :]
-        # With an earlier expiry than its own, the reader could take them for writes after its end.
+        # If the deltas had an earlier expiry than the reader, it could mistake them for writes after it expired.
         expiry = max(self._reader.expiry, self._writer.expiry)
-        # The stamps are as early as they can be. Listings of keys believe the copy with the latest one.
+        # Use the earliest possible stamps, because listings of keys trust the copy with the latest stamp.
         stamp = max(stamp_at(self._reader.context.newest(), 0), stamp_at(expiry, 0))
         removals = self._without_one_of_each_type(removals)
         while some := list(islice(removals, entries_max or ENTRIES_PER_DELTA)):
@@ -231,7 +230,7 @@ class Lack:
             yield _pack(context, expiry, {}, {(kind, name, version) for version, kind, name, _, _ in some})
 
     def _without_one_of_each_type(self, removals: Iterator[Entry]) -> Iterator[Entry]:
-        """Leave one removal of each type to `deltas`. A copy that is empty until the writes come hides its key."""
+        """Hold back one removal of each type for `deltas`. Otherwise the key could vanish until the writes arrive."""
         kinds: set[int] = set()
         for entry in removals:
             if entry[1] in kinds:
@@ -241,7 +240,7 @@ class Lack:
                 self._removals.append(entry)
 
     def deltas(self, runs: Iterable[Iterator[Entry]] = (), *, entries_max: int = 0) -> Iterator[bytes]:
-        """Yield the deltas that the reader lacks. `runs` has what `take_writes` has returned."""
+        """Yield the deltas that the reader lacks. `runs` are the sorted results of earlier calls of `take_writes`."""
         found = merge(self._remembered, sorted(self.take_removals()), self.take_writes(), *runs)
         news = _news(self._writer.context, self._reader.context, last_found=self._last_found, writers=self._actors)
         if news.intervals:
@@ -249,10 +248,10 @@ class Lack:
 
 
 class Comparison:
-    """What this node and another one lack of each other's copies."""
+    """The differences between this node's copy and another node's copy, in both directions."""
 
     def __init__(self, mine: Snapshot, theirs: Collection, their_kinds: list[int]) -> None:
-        """`theirs` needs no elements. If one of the two has dropped a value that the other has, it is changed."""
+        """`theirs` needs no elements. A copy that has dropped a string's value is modified (see `_forget_dropped`)."""
         _forget_dropped(mine, mine.kinds(), theirs, their_kinds)
         _forget_dropped(theirs, their_kinds, mine, mine.kinds())
         self.mine = mine
@@ -262,9 +261,9 @@ class Comparison:
         self.outgoing = Lack(reader=theirs, kinds=their_kinds, writer=mine, actors=actors)
 
     def add(self, kind: int, start: bytes, end: bytes, theirs: dict[bytes, Cell]) -> Iterator[int]:
-        """Compare the cells of one range in small steps, given all that the other node has there.
+        """Compare one range in small steps, given all cells that the other node has in it.
 
-        Yields how many cells each step has looked at.
+        Yields the number of cells compared in each step.
         """
         for low, high in self.mine.pieces(kind, start, end):
             near = theirs
@@ -314,7 +313,10 @@ def _placed(kind: int, cells: dict[bytes, Cell]) -> Iterator[tuple[bytes, bytes,
 def _forget_dropped(
     reader: Snapshot | Collection, kinds: list[int], other: Snapshot | Collection, other_kinds: list[int]
 ) -> None:
-    """Let a string whose value was dropped at its expiry get that value back, as in a merge (see `collection`)."""
+    """If `reader` dropped a string's value on expiry, let it accept that value again from a longer-lived copy.
+
+    `Collection.merge` does the same.
+    """
     is_dropped = not kinds and not reader.context.intervals and reader.expiry[TIME_IN_EXPIRY_AT:] not in NEVER
     lives_longer = other.context.floor == reader.context.floor and other.expiry > reader.expiry
     if is_dropped and lives_longer and STRING in other_kinds:
@@ -328,14 +330,14 @@ def _removals(
     *,
     writer: Snapshot | Collection,
 ) -> list[Entry]:
-    """Return what the first delta for `reader` removes.
+    """Return the removals for the first delta to `reader`, whose types are `kinds`.
 
-    `gone` are the removals that the other copy, `writer`, remembers. `reader` holds the types `kinds`.
+    `gone` are the early removals of the other copy, `writer`.
     """
     is_dropped = not kinds and not reader.context.intervals
     if is_dropped and NO_EXPIRY != reader.expiry <= writer.expiry and writer.context.has_seen(reader.context.floor):
-        # This was a string, whose value was dropped when it expired. The log still has it, and would bring it back with
-        # a later expiry. Without one, the string gives way as a whole, and its removal would be remembered for ever.
+        # The reader is a string that dropped its value on expiry. The log still has the value, and a later expiry would
+        # bring it back. Without a later expiry the whole string is discarded, and the removal would stay for ever.
         gone = [*gone, (STRING, b"", reader.context.floor)]
     return sorted([(version, kind, name, REMOVED, b"") for kind, name, version in gone])
 
@@ -348,7 +350,7 @@ def _entries(kind: int, name: bytes, cell: Cell) -> set[Entry]:
 
 
 def _sort_out(extra: Iterable[Entry], seen: CausalContext, news: list[Entry], removed: list[Entry]) -> None:
-    """Sort out the entries that only one copy has: they are new to the other one, or it has removed them."""
+    """Classify entries that only one copy has: new to the other copy, or removed there if it has `seen` them."""
     for entry in extra:
         if seen.has_seen(entry[0]):
             removed.append((*entry[:3], REMOVED, b""))
@@ -357,9 +359,9 @@ def _sort_out(extra: Iterable[Entry], seen: CausalContext, news: list[Entry], re
 
 
 def _with_whole_folds(entries: list[Entry]) -> list[Entry]:
-    """Move the removal of what a sum replaces into the delta of that sum.
+    """Delay the removal of folded totals until the delta with the sum that replaces them.
 
-    In an earlier one, it would lower the number.
+    In an earlier delta, the removal would temporarily lower the number.
     """
     for version, kind, name, what, total in entries:
         if what == TOTAL and is_sum(total) and (numbers := KINDS.all[kind].numbers) is not None:
@@ -374,13 +376,14 @@ def _with_whole_folds(entries: list[Entry]) -> list[Entry]:
 
 
 def _news(context: CausalContext, seen: CausalContext, *, last_found: bytes, writers: set[bytes]) -> CausalContext:
-    """Return which writes a copy with `context` has to tell one that has `seen` less."""
+    """Return the versions that the deltas must cover: those in `context` that the reader has not `seen`."""
     news = context.beyond(seen, writers)
     if context.floor > seen.floor and (news.intervals or last_found > news.newest()):
-        # The floor may be the version of a string that was removed since, and is still on its way to the reader.
+        # The floor may be the version of a string that has been removed since, but is still in flight to the reader.
         news = context.beyond(seen, writers | {context.floor[ACTOR_AT:]})
         if last_found > news.newest():
-            # What the floor has removed needs a delta that is as late. The floor also covers actors that never wrote.
+            # Entries that the floor has removed need a delta that is at least as late. Use an actor that never wrote,
+            # because the floor covers those too.
             unused = context.floor
             while unused[ACTOR_AT:] in seen.intervals:
                 unused = version_before(unused)
@@ -389,7 +392,7 @@ def _news(context: CausalContext, seen: CausalContext, *, last_found: bytes, wri
 
 
 def _deltas(found: Iterable[Entry], news: CausalContext, *, expiry: bytes, entries_max: int) -> Iterator[bytes]:
-    """Divide sorted entries into deltas, which together tell the `news`."""
+    """Split sorted entries into deltas whose causal contexts add up to `news`."""
     newest = news.newest()
     cells: dict[int, dict[bytes, tuple[list[bytes], list[bytes]]]] = {}
     gone: set[tuple[int, bytes, bytes]] = set()
@@ -422,8 +425,8 @@ def _pack(
         kind: {name: joined(values, totals) for name, (values, totals) in named.items()}
         for kind, named in cells.items()
     }
-    # Every delta tells the expiry, because copies that had expired before are dropped. It cannot be later than what the
-    # delta has seen.
+    # Every delta carries the expiry, because a merge discards a copy that had expired earlier. The version of the
+    # expiry must not be later than the delta's causal context.
     expiry = min(expiry[:VERSION_BYTES], context.newest()) + expiry[VERSION_BYTES:]
     timer = DELTA_TIMER if DEADLINES in packed else b""
     return identity_of(context, expiry, first_kind(packed), timer) + _encode((packed, sorted(gone)))

@@ -27,15 +27,15 @@ WITHOUT_PRODUCERS: Final = (
 
 _MODULE_ID_BYTES: Final = 9
 _DAMAGE: Final = (KeyError, IndexError, ValueError, struct.error)
-"""What damaged values raise besides MalformedDumpError."""
+"""The exceptions that decoding a damaged value can raise, besides MalformedDumpError."""
 
 
 class Value(NamedTuple):
-    """What a payload holds."""
+    """A decoded payload of DUMP."""
 
     kind: Kind[Any, Any]
     elements: Any
-    """What `Kind.restore` takes."""
+    """The decoded value, as `Kind.restore` takes it."""
 
 
 def dumped_string(value: bytes) -> bytes:
@@ -43,7 +43,7 @@ def dumped_string(value: bytes) -> bytes:
 
 
 def restored(payload: bytes, budget: Budget | None = None) -> Value:
-    """Return what a payload holds. Raises ClientError with Redis's text if it is damaged."""
+    """Decode a payload of DUMP. Raises ClientError with Redis's message if it is damaged."""
     return restored_with_size(payload, budget)[0]
 
 

@@ -1,24 +1,26 @@
-"""Shorten what dead actors have left in a collection that is in use: their totals, and their intervals. Pure.
+"""Compact what dead actors (earlier runs of leaders) have left in a busy collection: totals and intervals. Pure.
 
-Each restart of a leader adds a total to every number that it increments. A fold leaves the oldest total of the dead
-actors as the *anchor*, and replaces the others by their *sum*. It is an ordinary delta, so the copies need not be at
-rest.
+A number holds one running total for each actor that has incremented it (see `cells`), so each restart of a leader adds
+a total. A *fold* keeps the oldest total of the dead actors as the *anchor*, and replaces the others with their *sum*. A
+fold is an ordinary delta, so the key need not be idle.
 
-Clients cannot tell a history with folds from one without, for these reasons:
+Folds are invisible to clients, for these reasons:
 
-Rule 1: Only totals are folded that all replicas have seen, and that are too old for a write to come between them. So
-a later write removes or overrides all of them or none, whether it knows of the fold or not.
-Rule 2: What removes the anchor removes the sum (see `cells`). This covers a deletion that does not know of the fold.
-A removal is never undone, so the order of merges does not matter.
-Rule 3: A new sum names the totals that it has replaced, and a command that removes it removes these too. This covers
-a replica that gets the deletion before the fold. Once all replicas have the sum, another fold drops the names.
-Rule 4: A fold has seen all writes of the actors that it folds, and says so in its context. A later total that appeared
-afterwards would count its increments twice. So a total of a living actor is never folded.
-Rule 5: A sum begins when its anchor began, and all folds have the same actor. So of two sums only the later one counts,
-as with two totals of a leader (see `cells.counting`). It includes the earlier one, even if it does not know of it.
-Rule 6: A total with a receipt (see `receipts`) is not folded. A fold removes the receipts that apply to no total, once
-all replicas have the reset that wrote them, and all that came before it.
-Rule 7: A field is not folded while it has a deadline that has passed. Its totals tell whether that one is void.
+Rule 1: A total is folded only if all replicas have seen it, and it is so old that no write can still fall between the
+folded totals. So a later write removes or overrides all of them or none, whether or not it has seen the fold.
+Rule 2: Removing the anchor also removes the sum (see `cells`). This handles a deletion that has not seen the fold. A
+removal is never undone, so the order of merges does not matter.
+Rule 3: A new sum lists the totals that it has replaced, and a command that removes the sum removes these too. This
+handles a replica that gets the deletion before the fold. Once all replicas have the sum, another fold drops the list.
+Rule 4: A fold has seen all writes of the actors that it folds, and its causal context says so. If a later total of such
+an actor arrived afterwards, its increments would count twice. So the total of a living actor is never folded.
+Rule 5: A sum has the start stamp of its anchor, and all folds have the same actor. So only the later of two sums
+counts, as with two totals of one leader (see `cells.counting`). It includes the earlier sum, even without having seen
+it.
+Rule 6: A total with a receipt (see `receipts`) is not folded. A fold removes a receipt that applies to no total, once
+all replicas have the reset that wrote the receipt, and all earlier writes.
+Rule 7: A hash field is not folded while it has a deadline in the past, because its totals decide whether that deadline
+is void (see `deadlines`).
 """
 
 from __future__ import annotations
@@ -55,7 +57,7 @@ from respkv.versions.records import (
 )
 
 TOTALS_MAX: Final = 3
-"""An anchor, its sum, and the total of the present leader."""
+"""The totals that remain after a fold: an anchor, its sum, and the total of the current leader."""
 INTERVALS_MAX: Final = 4
 NOTED_MAX: Final = 100_000
 
@@ -64,24 +66,27 @@ Place = tuple[int, bytes]
 
 
 class FoldCandidates:
-    """The collections that a leader has changed and that may be worth shortening.
+    """The keys that this leader has changed and that may be worth compacting.
 
-    What exceeds `NOTED_MAX` is noted at a later change.
+    Candidates beyond `NOTED_MAX` are dropped, and are noted again at a later change.
     """
 
     __slots__ = ("_count", "far_leaders_count", "places", "with_receipts")
 
     def __init__(self) -> None:
         self.places: dict[bytes, set[Place]] = {}
-        """For each key the cells with too many totals. There are none if only its context is long."""
+        """For each key, the cells with too many totals. The set is empty if only the causal context is too long."""
         self._count = 0
         self.far_leaders_count = 0
-        """How many other regions lead each key. Their totals and intervals stay. Set by `repair.reaping.shortening`."""
+        """How many leaders each key has in other regions. Set by `repair.reaping.shortening`.
+
+        Their totals and intervals cannot be compacted, so they raise the thresholds.
+        """
         self.with_receipts: dict[bytes, int] = {}
-        """The keys that have receipts, with the stamp at which they were noted, in that order."""
+        """The keys that have receipts, each with the stamp at which it was noted, oldest first."""
 
     def note(self, key: bytes, collection: Collection) -> None:
-        """Look at what was changed since the last delta."""
+        """Check the causal context, and the cells that have changed since the last delta, for candidates."""
         if _intervals_count(collection.context) > INTERVALS_MAX + self.far_leaders_count:
             self.add(key, None)
         for kind, part in collection.parts.items():
@@ -108,7 +113,7 @@ class FoldCandidates:
         return keys
 
     def note_all(self, key: bytes, collection: Collection) -> None:
-        """Look at all cells of a collection at rest. In a large one that would take too long."""
+        """Check all cells of an idle collection for candidates. The cells of a large one are skipped, to save time."""
         if RECEIPTS in collection.parts:
             self.note_receipts(key, 0)
         if collection.count() <= sections.CELLS_MAX:
@@ -152,17 +157,20 @@ class FoldBasis(NamedTuple):
     stamp: int
     """The stamp of the fold. It was taken before the members were asked."""
     living: frozenset[bytes]
-    """The actors of the members."""
+    """The current actors of the members. Their totals can still grow."""
     ripe: int
-    """Totals above this stamp stay: an older write may be under way, or their actor may be too new for `living`."""
+    """Totals above this stamp are not folded.
+
+    An older write may still be in flight, or their actor may have started after the members were asked.
+    """
     replicas: list[CausalContext]
-    """What each replica has seen of the key."""
+    """Each replica's causal context for the key."""
 
 
 def fold(collection: Collection, places: list[Place], basis: FoldBasis, *, after: int) -> Collection | None:
-    """Return the delta that folds some cells, or None if that would not shorten them. The collection is not changed.
+    """Return the delta that folds some cells, or None if nothing can be folded. The collection is not changed.
 
-    Nobody else has made a fold between `after` and the stamp of `basis`.
+    The caller guarantees that no other node has made a fold between the stamp `after` and `basis.stamp`.
     """
     context, stamp, version = collection.context, basis.stamp, stamped(basis.stamp, FOLDER)
     ends = [intervals[-1] for actor, intervals in context.intervals.items() if actor not in basis.living]
@@ -170,7 +178,7 @@ def fold(collection: Collection, places: list[Place], basis: FoldBasis, *, after
         return None
     delta = Collection(CausalContext())
     if collection.expiry[:VERSION_BYTES] < version:
-        # No record is older than its expiry. A later one reaches the other copies by its own delta.
+        # A record's version must not be older than its expiry's. A later expiry is replicated by its own delta.
         delta.expiry = collection.expiry
     is_everywhere = RECEIPTS in collection.parts and all(map(context.between(0, basis.ripe).is_within, basis.replicas))
     for kind, name in places:
@@ -219,7 +227,7 @@ def _is_unused(collection: Collection, name: bytes, cell: Cell) -> bool:
 
 
 def _is_spent(collection: Collection, name: bytes, cell: Cell, basis: FoldBasis) -> bool:
-    """Return whether no total can come any more to which a receipt applies."""
+    """Return whether a receipt can be removed: it applies to no total, and no such total can still arrive."""
     return _is_unused(collection, name, cell) and all(
         stamp_at(version, 0) <= basis.ripe and all(seen.has_seen(version) for seen in basis.replicas)
         for version in versions_in(cell)
@@ -252,7 +260,7 @@ def _foldable(numbers: Numbers, cell: Cell, basis: FoldBasis) -> list[bytes]:
     """Return the anchor and then the totals to replace, or nothing if a fold is not safe or would gain nothing."""
     totals = numbers.counting_totals(cell)
     if not totals or len(totals) != len(cell[1]):
-        # The next increment removes the totals that do not count.
+        # Some totals do not count. The next increment removes them.
         return []
     sums = [total for total in totals if is_sum(total)]
     others = sorted([total for total in totals if not is_sum(total)])
@@ -270,19 +278,19 @@ def _foldable(numbers: Numbers, cell: Cell, basis: FoldBasis) -> list[bytes]:
 
 
 def _sum(numbers: Numbers, cell: Cell, dead: list[bytes], *, version: bytes) -> bytes:
-    """Return the sum for what `_foldable` has returned, or nothing if there is none that leaves the number as it is."""
+    """Return the sum that replaces `dead[1:]`, or empty bytes if every sum would change the number's value."""
     anchor, replaced = dead[0], dead[1:]
     header = version + anchor[TOTAL_BEGAN_AT:TOTAL_BASE_AT] + anchor[:VERSION_BYTES]
-    # An earlier sum needs no name, because it has the same anchor.
+    # An earlier sum need not be listed, because it has the same anchor.
     names = b"".join([total[:VERSION_BYTES] for total in replaced if not is_sum(total)])
     return numbers.sum_for(cell, replaced, header=header, versions=names)
 
 
 def floor_for(collection: Collection, stamp: int) -> bytes:
-    """Return a floor of at most this stamp that shortens a long context, or nothing."""
+    """Return a floor at or below `stamp` that shortens a long causal context, or empty bytes if none does."""
     context = collection.context
     if collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER:
-        # An expiry below the floor is dropped.
+        # Keep the floor below the version of the expiry, which would be dropped otherwise.
         stamp = min(stamp, stamp_at(collection.expiry, 0) - 1)
     ends = [last for intervals in context.intervals.values() for last in intervals[1::2]]
     is_worth = len(ends) > INTERVALS_MAX and min(ends) <= stamp < max(ends)

@@ -1,9 +1,9 @@
-"""Change small collections in their packed form. Pure.
+"""Fast paths that change a small collection directly in its serialized (packed) record. Pure.
 
-Opening a `Collection` takes several times as long as the rest of an INCR. So these functions make the same bytes
-directly in the most frequent case: only one actor has changed the key since it was created or written as a whole. With
-several actors they merge the next delta of any of them, and `packed_totals` increments. They leave all other cases to
-`Collection`.
+Opening a `Collection` takes several times as long as the rest of an INCR. So these functions produce the same bytes
+directly in the most frequent case: only one actor has changed the key since it was created or overwritten. With several
+actors, they can still merge any actor's next delta, and `packed_totals` handles increments. All other cases fall back
+to `Collection`.
 """
 
 from __future__ import annotations
@@ -74,20 +74,19 @@ from respkv.versions.records import (
 
 _FORM: Final = bytes((COLLECTION, STRING))
 _STRING_CELL: Final = b"\x92\x81s\x81\xc4\x00\x92"
-"""How the elements of an incremented string begin in MessagePack. They are ({STRING: {b"": [values, totals]}}, versions
-removed early)."""
+"""The MessagePack prefix of a counter's elements, which are ({STRING: {b"": [values, totals]}}, early removals)."""
 _STRING_CELL_NUMBER: Final = int.from_bytes(_STRING_CELL)
 ALIKE: Final = 2
 _NONE: Final = b"\x90"
 _END: Final = 0x90
 """`_NONE` as a number."""
 _MAP: Final = 0xDE
-"""A map of 16 items or more. Their number follows (2 bytes)."""
+"""The MessagePack marker of a map with 16 items or more. The count follows (2 bytes)."""
 _NOTHING: Final = b"\x92\x80\x90"
 """The elements of a delta that only changes the expiry."""
 _NOTHING_FORM: Final = COLLECTION_FORMS[0] + NO_FLOOR
 _ONE_ENTRY: Final = b"\x91\xc4"
-"""A list of one entry. Its length (1 byte) follows."""
+"""The MessagePack prefix of a list with one entry. The entry's length follows (1 byte)."""
 _VALUE_AT: Final = 10
 """Where the value begins in the elements of a string, if there is one."""
 _TOTAL_AT: Final = 11
@@ -97,9 +96,9 @@ _MINUS: Final = ord("-")
 VALUE_BYTES_MAX: Final = 200
 _BYTES: Final = [bytes((number,)) for number in range(256)]
 COPIED_BYTES_MAX: Final = 400
-"""Longer ones may have more than `SMALL_CELLS_MAX` cells."""
+"""The longest record that `replaces` accepts. A longer one may have more than `SMALL_CELLS_MAX` cells."""
 SMALL_CELLS_MAX: Final = 16
-"""Collections up to this size are packed after each use."""
+"""Collections with up to this many cells are packed again after each use."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -126,9 +125,9 @@ def value_in(elements: bytes) -> bytes:
 
 
 def _find_total(packed: bytes, start: int = 0) -> int:
-    """Return where the total begins, or 0 unless the string has one total, at most one value, and no early removals.
+    """Return the offset of the total in a counter whose elements begin at `start`.
 
-    Its elements begin at `start`.
+    Returns 0 unless the counter has exactly one total, at most one value, and no early removals.
     """
     at = start + 7
     if len(packed) < start + _TOTAL_AT or read_u64_be(packed, start) >> 8 != _STRING_CELL_NUMBER:
@@ -147,9 +146,10 @@ def _find_total(packed: bytes, start: int = 0) -> int:
 def incremented(
     record: bytes, elements: bytes, version: bytes, *, amount: int, result: int, floor: bytes = NO_FLOOR
 ) -> bytes | None:
-    """Add to a string. Returns its new record, which is no longer than a delta, or None if `Collection` has to do it.
+    """Increment a string. Returns the new record, or None if the caller must fall back to `Collection`.
 
-    `elements` are those of the record, which has not expired. `floor` is that of a key that does not exist.
+    The new record is no longer than a delta would be. `elements` is the body of `record`, which must not have expired.
+    `floor` is the floor to use if the key does not exist.
     """
     if record and record[FORM_AT] == COLLECTION:
         return _incremented_again(record, elements, version, amount=amount, result=result)
@@ -169,7 +169,7 @@ def incremented(
 
 
 def _incremented_again(record: bytes, elements: bytes, version: bytes, *, amount: int, result: int) -> bytes | None:
-    """Add to a string that was incremented before. Returns None if `Collection` has to do it."""
+    """Increment a string that is already a counter. Returns None if the caller must fall back to `Collection`."""
     stamp, at = version[:STAMP_BYTES], _find_total(elements)
     if (
         not at
@@ -204,9 +204,9 @@ def _incremented_again(record: bytes, elements: bytes, version: bytes, *, amount
 
 
 def is_counter(record: bytes) -> bool:
-    """Return whether `incremented` can have made this.
+    """Return whether a record is a well-formed result of `incremented`.
 
-    Replicas check so many records that decoding them would take too long.
+    Replicas validate so many of these records that decoding them would take too long.
     """
     if (
         len(record) < FIRST_INTERVAL_END
@@ -242,7 +242,7 @@ def is_counter(record: bytes) -> bool:
 
 
 def outlives(delta: bytes, record: bytes) -> bool:
-    """Return whether a leader has written a delta after the expiry of a record, without knowing of that expiry.
+    """Return whether a delta was written after a record expired, by a leader unaware of that expiry.
 
     A merge then keeps only the delta (see `Collection.had_expired_before`).
     """
@@ -254,7 +254,7 @@ def outlives(delta: bytes, record: bytes) -> bool:
 
 
 def expiring(record: bytes, version: bytes, at_ms: int) -> bytes | None:
-    """Change when a packed collection expires. Returns its new record, or None if `Collection` has to do it."""
+    """Set the expiry of a packed collection. Returns the new record, or None to fall back to `Collection`."""
     at = last_interval(record, version, ACTOR_AT)
     if not at:
         return None
@@ -272,7 +272,7 @@ def expiring(record: bytes, version: bytes, at_ms: int) -> bytes | None:
 
 
 def delta_of_expiry(before: bytes, after: bytes) -> bytes:
-    """Return the delta for what `expiring` has changed."""
+    """Return the delta for a change by `expiring`, given the record before and after it."""
     at = last_interval(before, after, ACTOR_AT)
     return b"%b%b%b%b%b%b%b%b" % (
         after[:VERSION_BYTES],
@@ -287,10 +287,10 @@ def delta_of_expiry(before: bytes, after: bytes) -> bytes:
 
 
 def replaces(record: bytes, newer: bytes, *, floor: bytes = NO_FLOOR) -> int:
-    """Return whether a record can take the place of the present one, because the only actor made it from that.
+    """Return nonzero if `newer` can replace `record` without a merge, as the next record of the key's only actor.
 
-    It has seen all that the present record has seen, so what it lacks was removed. `ALIKE` says that type and expiry
-    stay the same.
+    `newer` has then seen everything that `record` has seen, so any element that it lacks was removed. The result is
+    `ALIKE` if the type and the expiry stay the same.
     """
     if (
         newer[FORM_AT] != COLLECTION
@@ -315,10 +315,10 @@ def replaces(record: bytes, newer: bytes, *, floor: bytes = NO_FLOOR) -> int:
 
 
 def merged(record: bytes, elements: bytes, delta: bytes, *, floor: bytes = NO_FLOOR) -> bytes | None:
-    """Merge the next delta of an actor, or the newer record of the only one.
+    """Merge an actor's next delta, or a newer record from the key's only actor, into a packed record.
 
-    Returns the new record, or None if `Collection` has to do it. `elements` are those of the record. `floor` is that of
-    a key that does not exist.
+    Returns the new record, or None if the caller must fall back to `Collection`. `elements` is the body of `record`.
+    `floor` is the floor to use if the key does not exist.
     """
     if replaces(record, delta, floor=floor):
         return delta
@@ -371,7 +371,7 @@ def merged(record: bytes, elements: bytes, delta: bytes, *, floor: bytes = NO_FL
 
 
 def packed_bytes_max(kind: int) -> int:
-    """Return how long a packed collection of a type may be after a change. 0 stands for one without elements."""
+    """Return the size up to which a collection of a type stays packed after a change. Type 0 means no elements."""
     return KINDS.all[kind].packed_bytes_max() if kind else sections.BYTES_MAX
 
 
@@ -413,7 +413,7 @@ def _are_small(parts: dict[int, Any]) -> bool:
 
 
 def _change(parts: dict[int, Any], changed: dict[int, Any], gone: list[tuple[int, bytes, bytes]]) -> bool:
-    """Apply a delta to cells. Returns False if it removes what is not there."""
+    """Apply a delta to decoded cells. Returns False if the delta removes an entry that is missing."""
     for kind, name, version in gone:
         cells = parts.get(kind, {})
         cell = cells.get(name)

@@ -1,7 +1,7 @@
-"""The short ways of `packed` for a counter that several leaders increment, as in regions. Pure.
+"""Fast paths like those in `packed`, for a counter that several leaders increment, as with several regions. Pure.
 
-Its record has an interval and a total for each of them. An increment replaces one total and extends one interval, and
-travels as an ordinary delta: the whole record would be longer, and other leaders could not take it over as it is.
+The record has one interval and one total for each leader. An increment replaces one total and extends one interval. It
+is replicated as an ordinary delta: the whole record would be longer, and other leaders could not adopt it unmerged.
 """
 
 from __future__ import annotations
@@ -39,9 +39,9 @@ _DELTA_FORM: Final = COLLECTION_FORMS[STRING] + NO_FLOOR
 _BEFORE_TOTAL: Final = b"\x92\x81s\x81\xc4\x00\x92\x90\x91\xc4"
 """How the elements of an increment begin in MessagePack. The length of its total (1 byte) and the total follow."""
 _AFTER_TOTAL: Final = b"\x91\x93s\xc4\x00\xc4\x10"
-"""The version of the total that it replaces follows."""
+"""The MessagePack that follows the total in an increment's delta. The version of the replaced total comes next."""
 _TOTAL_AT: Final = 103
-"""In the delta of an increment."""
+"""The offset of the total in an increment's delta."""
 _TAIL_BYTES: Final = 23
 _TOTAL_BYTES_MAX: Final = 255
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -60,9 +60,9 @@ def last_interval(record: bytes, actor: bytes, actor_at: int) -> int:
 def incremented_among_others(
     record: bytes, elements: bytes, version: bytes, *, amount: int, result: int
 ) -> tuple[bytes, bytes] | None:
-    """Add to a counter that has totals of other actors, and has not expired.
+    """Increment an unexpired counter that also has totals of other actors.
 
-    Returns its new record and the delta, or None if `Collection` has to do it.
+    Returns the new record and the delta, or None if the caller must fall back to `Collection`.
     """
     at = last_interval(record, version, ACTOR_AT)
     parts, unseen = decode(elements)
@@ -102,9 +102,10 @@ def incremented_among_others(
 
 
 def _own_place(totals: list[bytes], version: bytes, written: int) -> int:
-    """Return the place of an actor's total, or -1 unless there are several totals, of different actors, that all count.
+    """Return the index of the total of `version`'s actor, or -1 if the fast path does not apply.
 
-    `written` is the stamp of the value that they add to.
+    It applies if there are several totals, of different actors, that all began after `written`: the stamp of the value
+    that they add to.
     """
     found = -1
     actors: set[int] = set()
@@ -119,7 +120,7 @@ def _own_place(totals: list[bytes], version: bytes, written: int) -> int:
 
 
 def is_increment(delta: bytes) -> bool:
-    """Return whether this is a well-formed delta that replaces one total of a string by a later one, of integers."""
+    """Return whether this is a well-formed delta that replaces one integer total of a string with a later one."""
     end = len(delta) - _TAIL_BYTES
     if (
         end <= _TOTAL_AT + TOTAL_HEADER_BYTES
@@ -144,7 +145,7 @@ def is_increment(delta: bytes) -> bool:
 
 
 def after_increment(elements: bytes, delta: bytes) -> bytes | None:
-    """Return the elements after the next delta of an actor, or None unless it is an increment of a total in them."""
+    """Apply an actor's next delta to packed elements. Returns None unless it increments a total that they hold."""
     end, old = len(delta) - _TAIL_BYTES, delta[-VERSION_BYTES:]
     if (
         delta[FIRST_INTERVAL_END : _TOTAL_AT - 1] != _BEFORE_TOTAL

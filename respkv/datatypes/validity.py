@@ -55,7 +55,7 @@ _PLAIN_DELTA: Final = NO_EXPIRY + ONE_INTERVAL
 
 
 def is_well_formed(record: bytes) -> bool:
-    """Return whether a node can have written a record of any form."""
+    """Return whether a record of any form is valid, that is, whether a correct node could have written it."""
     if is_counter(record) or is_field_write(record) or is_increment(record):
         return True
     if not records.is_well_formed(record):
@@ -64,7 +64,7 @@ def is_well_formed(record: bytes) -> bool:
 
 
 def is_answer(record: bytes) -> bool:
-    """Return whether a node can have answered a read with this. It may lack the elements of a collection."""
+    """Return whether a record is a valid reply to a read. Such a reply may omit the elements of a collection."""
     if is_identity(record):
         return _context_of(record) is not None
     return is_well_formed(record)
@@ -86,11 +86,11 @@ def are_increments(kind: PartKind, increments: dict[bytes, bytes]) -> bool:
 
 
 def _context_of(record: bytes) -> CausalContext | None:
-    """Return what the copy has seen, or None if the header is malformed."""
+    """Return the causal context of a record, or None if the header is malformed."""
     packed = packed_intervals(record)
     context = unpack_context(record[FLOOR_AT:FLOOR_END], packed)
     if record[EXPIRY_AT:INTERVALS_AT] == _PLAIN_DELTA and context.floor == NO_FLOOR:
-        # One actor's writes, as leaders send them all the time.
+        # Fast path for the most frequent record: a delta with one actor's writes and no expiry.
         return (
             context
             if packed[AFTER_IN_INTERVAL_AT:LAST_IN_INTERVAL_AT] < packed[LAST_IN_INTERVAL_AT:]
@@ -98,7 +98,7 @@ def _context_of(record: bytes) -> CausalContext | None:
             else None
         )
     for actor, intervals in context.intervals.items():
-        # They are sorted, none touches the next one, and none lies below the floor.
+        # Intervals must be sorted, must not touch each other, and must not lie below the floor.
         if intervals[0] < context.covered_stamp(actor) or sorted(set(intervals)) != intervals:
             return None
     version, expiry = record[:VERSION_BYTES], record[EXPIRY_AT:INTERVALS_COUNT_AT]
@@ -145,7 +145,7 @@ def _are_removals(gone: list[tuple[int, bytes, bytes]], parts: dict[int, Any], r
 
 
 def _are_versions(versions: bytes, record: bytes, *, count_max: int) -> bool:
-    """Return whether these are some versions, none of which is later than the record."""
+    """Return whether `versions` holds 1 to `count_max` versions, none of them later than the record."""
     if not 0 < len(versions) <= count_max * VERSION_BYTES or len(versions) % VERSION_BYTES:
         return False
     for at in range(0, len(versions), VERSION_BYTES):

@@ -1,11 +1,11 @@
-"""Which writes a copy of a key has seen. Pure.
+"""The causal context of a CRDT: which writes a copy of a key has seen. Pure.
 
-A context has a floor and intervals. All versions up to the floor have been seen, and of each actor also the stamps in
-its intervals: (after, last] stands for the stamps above `after`, up to and including `last`. An actor is one life of a
-node, and only the leader of a key changes a collection. So a context usually has one interval for each process that has
-led the key.
+A context has a *floor* and *intervals*. The copy has seen all versions up to the floor, and for each actor also the
+stamps in that actor's intervals. The interval (after, last] covers the stamps above `after`, up to and including
+`last`. An actor is one run of a node's process, and only the leader of a key changes a collection. So a context usually
+has one interval for each process that has led the key.
 
-Rule: Equal contexts have equal bytes. So intervals are sorted and joined, and nothing in them lies below the floor.
+Rule: Equal contexts serialize to equal bytes. So intervals are sorted and joined, and none reaches below the floor.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ STAMP_MAX: Final = 2**64 - 1
 ONE_INTERVAL: Final = b"\x00\x01"
 """The number of intervals in the record of a key that a single actor has changed."""
 FOLDER: Final = b"\xff" * 7 + b"\xfe"
-"""The actor of all folds (see `folding`). The one above it is that of floors."""
+"""The actor of all folds (see `folding`). The only higher actor, all 0xff, is used in floors."""
 
 
 class CausalContext:
@@ -65,13 +65,13 @@ class CausalContext:
         return max([self.floor, *(pack_stamp(intervals[-1]) + actor for actor, intervals in self.intervals.items())])
 
     def before_first(self) -> int:
-        """Return a stamp below all that were seen."""
+        """Return a stamp below every stamp in this context."""
         if self.floor != NO_FLOOR:
             return -1
         return min([intervals[0] for intervals in self.intervals.values()], default=0)
 
     def common_stamp(self, other: CausalContext) -> int:
-        """Return a stamp up to which another copy has seen all that this one has."""
+        """Return a stamp up to which `other` contains everything in this context."""
         stamp = stamp_at(other.floor, 0) - 1 if self.floor > other.floor else STAMP_MAX
         for actor, mine in self.intervals.items():
             unseen = _without(mine, [0, other.covered_stamp(actor), *other.intervals.get(actor, [])])
@@ -85,7 +85,7 @@ class CausalContext:
     def extend(self, actor: bytes, stamp: int) -> int:
         """Add the next write of an actor whose earlier writes have all been seen.
 
-        Returns the stamp after which it is the first one.
+        Returns the `after` for a delta's interval: the actor has no write between that stamp and `stamp`.
         """
         intervals = self.intervals.get(actor)
         if intervals is None:
@@ -96,7 +96,7 @@ class CausalContext:
         return after
 
     def add(self, other: CausalContext) -> None:
-        """Add what another copy has seen."""
+        """Add all versions of another context to this one."""
         raised = other.floor > self.floor
         if raised:
             self.floor = other.floor
@@ -112,7 +112,7 @@ class CausalContext:
             self._cut()
 
     def _cut(self) -> None:
-        """Remove from the intervals what the floor covers."""
+        """Trim the intervals so that none overlaps the floor."""
         for actor, intervals in list(self.intervals.items()):
             covered = self.covered_stamp(actor)
             if intervals[0] < covered:
@@ -130,7 +130,7 @@ class CausalContext:
         self._cut()
 
     def is_within(self, other: CausalContext) -> bool:
-        """Return whether another copy has seen all of this."""
+        """Return whether `other` contains every version in this context."""
         if self.floor > other.floor:
             return False
         for actor, mine in self.intervals.items():
@@ -145,9 +145,9 @@ class CausalContext:
         return True
 
     def is_news_for(self, other: CausalContext) -> bool:
-        """Return whether another copy has seen nothing of this.
+        """Return whether `other` contains none of the versions in this context.
 
-        Then merging need not look at what only that copy has.
+        A merge can then skip the entries that only the other copy has.
         """
         if self.floor != NO_FLOOR:
             return False
@@ -157,12 +157,12 @@ class CausalContext:
                 if mine[0] < other.covered_stamp(actor):
                     return False
             elif mine[0] < theirs[-1] and _without(mine, [0, other.covered_stamp(actor), *theirs]) != mine:
-                # Usually it follows what the other copy has seen. It may also fill a gap.
+                # The intervals overlap. Usually they come after the other's intervals, but they may also fill a gap.
                 return False
         return True
 
     def precedes_fold_in(self, other: CausalContext) -> bool:
-        """Return whether this may have writes of a folded actor that the other copy lacks, although it has the fold."""
+        """Return whether `other` has a fold, but may lack writes of a folded actor that this context has."""
         folds = other.intervals.get(FOLDER)
         if folds is not None:
             for actor, mine in self.intervals.items():
@@ -172,7 +172,10 @@ class CausalContext:
         return False
 
     def beyond(self, other: CausalContext, actors: set[bytes]) -> CausalContext:
-        """Return what this copy has seen of some actors and another one has not, without a floor."""
+        """Return the versions that this context has and `other` lacks, as intervals without a floor.
+
+        The floor is turned into intervals for `actors`, and for every actor that has intervals in either context.
+        """
         found = CausalContext()
         for actor in actors | self.intervals.keys() | other.intervals.keys():
             left = _without(
@@ -184,7 +187,7 @@ class CausalContext:
         return found
 
     def between(self, after: int, last: int) -> CausalContext:
-        """Return the part of the intervals above one stamp, up to and including another one."""
+        """Return the intervals clipped to the stamps in (after, last]."""
         found = CausalContext()
         for actor, intervals in self.intervals.items():
             kept = _without(intervals, [0, after, last, STAMP_MAX])
@@ -197,10 +200,10 @@ class CausalContext:
         copied.intervals = {actor: list(intervals) for actor, intervals in self.intervals.items()}
         return copied
 
-    # --- bytes
+    # --- serialization
 
     def pack(self) -> bytes:
-        """Return the bytes without the floor: (actor, after, last) for each interval."""
+        """Serialize the intervals, each as (actor, after, last). The floor is not included."""
         if len(self.intervals) == 1:
             for actor, intervals in self.intervals.items():
                 if len(intervals) == 2:
@@ -226,7 +229,7 @@ def unpack_context(floor: bytes, packed: bytes) -> CausalContext:
 
 
 def context_of(record: bytes) -> CausalContext:
-    """Return what a copy has seen, given its record, with or without elements."""
+    """Return the causal context of a record, which need not include its elements."""
     if not record:
         return CausalContext()
     if record[FORM_AT] != COLLECTION:
@@ -235,7 +238,7 @@ def context_of(record: bytes) -> CausalContext:
 
 
 def _without(intervals: list[int], taken: list[int]) -> list[int]:
-    """Return the parts of intervals that lie in none of those that are taken away."""
+    """Return `intervals` minus the intervals in `taken`."""
     left = intervals
     for low, high in zip(taken[::2], taken[1::2], strict=True):
         kept: list[int] = []

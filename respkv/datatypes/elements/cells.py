@@ -1,21 +1,22 @@
-"""What a collection holds under one name: usually a single entry, the version that wrote it and its value. Pure.
+"""A *cell* is what a collection holds under one name, such as one field of a hash. Pure.
 
-After concurrent writes, and for numbers that were incremented, a cell has several entries: [values, totals].
+Usually a cell is a single *entry*: the version of a write, followed by the value. After concurrent writes, and for
+incremented numbers, a cell has several entries: [values, totals]. It then works like a multi-value register combined
+with a counter CRDT. There are three kinds of entries:
 
-    value   version (16 bytes), then what was written. Of several values, clients see the latest. Bounds have
-            rules of their own (see `sorted_sets` and `deadlines`)
-    total   version (16 bytes), the stamp at which it began (8 bytes), the version of the value that it was added to
-            (16 bytes, zeros for none), then two numbers (see `numbers`): the sum of all increments that one leader has
-            made, and the result. NO_RESULT in place of that version says that the result includes other totals, which
-            may be removed without this one
-    sum     a total of the actor FOLDER, which replaces totals of dead leaders (see `folding`; format 3). It has the
-            version of its anchor in place of that of the value, and the versions that it replaces in place of the
-            result
+- A *value*: the version (16 bytes), then the written bytes. Clients see the latest of several values. Values written
+  with GT or LT follow other rules (see `sorted_sets` and `deadlines`).
+- A *total*: the version (16 bytes), the stamp at which the total began (8 bytes), its base (16 bytes), then two numbers
+  (see `numbers`): the sum of all increments of one leader, and the result of the last increment. The *base* is the
+  version of the value that the total adds to, or zeros for none. The base NO_RESULT means that the result includes
+  other totals, which may be removed independently.
+- A *sum*: a total of the actor FOLDER, which replaces totals of dead leaders (see `folding`; format 3). It holds the
+  version of its anchor instead of a base, and the replaced versions instead of a result.
 
 Rule 1: A leader keeps one running total in a cell. Its new total replaces its old one, so an increment is never counted
 twice, and the totals of several leaders add up.
 Rule 2: A total counts only if it began after the latest value was written.
-Rule 3: A sum belongs to its anchor, a total that stays in the cell. Whatever removes the anchor removes the sum.
+Rule 3: A sum belongs to its *anchor*, a total that stays in the cell. Removing the anchor also removes the sum.
 """
 
 from __future__ import annotations
@@ -38,21 +39,24 @@ from respkv.versions.records import (
 Cell = Any
 """One entry (bytes), or [values, totals]."""
 Body = tuple[dict[int, dict[bytes, bytes | list[list[bytes]]]], list[tuple[int, bytes, bytes]]]
-"""The part of a record behind its identity: cells by type and name, and (type, name, version) of what was removed
-early.
+"""The part of a record after its identity: the cells by type and name, and a list of removals.
 
-A delta tells what its cells have overwritten without repeating their names, as (-type, b"", a version for each cell, in
-their order). NO_VERSION stands for nothing, and is left out at the end. This comes before the other removals of that
-type.
+A removal is (type, name, version). In a stored copy, the list holds the removals that arrived before their writes.
+
+To avoid repeating names, a delta lists the entries that its cells overwrite as one item: (-type, b"", one version for
+each cell, in the order of the cells). NO_VERSION means that a cell overwrites nothing, and is omitted at the end. This
+item precedes the other removals of that type.
 """
 decode: Final = msgspec.msgpack.Decoder(Body).decode
 _NOTHING_READ: Final[tuple[bytes, Any]] = (ABSENT, None)
 _last_read: Final[list[tuple[bytes, Any]]] = [_NOTHING_READ]
-"""The last record that `read_body` has decoded, with its body. They are replaced in one step, because scripts run in
-threads."""
+"""A cache of the last record that `read_body` decoded, with its body.
+
+The pair is replaced atomically, because scripts run in threads.
+"""
 TOTAL_BEGAN_AT: Final = 16
 TOTAL_BASE_AT: Final = 24
-"""Where a total has the version of the value that it was added to."""
+"""The offset of a total's base: the version of the value that it adds to."""
 TOTAL_HEADER_BYTES: Final = 40
 NO_VERSION: Final = bytes(VERSION_BYTES)
 NO_RESULT: Final = b"\xff" * VERSION_BYTES
@@ -63,14 +67,14 @@ _EXACT: Final = Context(prec=10_000)
 
 
 def read_body(record: bytes) -> Body:
-    """Return the body of a collection, to check it. Raises msgspec.MsgspecError."""
+    """Decode the body of a record for validation, and cache it for the merge. Raises msgspec.MsgspecError."""
     body = decode(record[context_end(record) :])
     _last_read[0] = record, body
     return body
 
 
 def take_body(record: bytes) -> Body:
-    """Return the body of a collection to change it, with the name of each entry that was removed."""
+    """Return a record's body, which the caller may modify. Overwritten entries are expanded into named removals."""
     parts, listed = take_short_body(record)
     gone = [entry for entry in listed if entry[0] > 0]
     for kind, _, versions in listed:
@@ -82,7 +86,7 @@ def take_body(record: bytes) -> Body:
 
 
 def take_short_body(record: bytes) -> Body:
-    """Return the body of a collection as it is packed. One that was just checked is not decoded again."""
+    """Return a record's body without expanding its overwritten entries. Uses the cache of `read_body`."""
     last_record, last_body = _last_read[0]
     if record is not last_record:
         return decode(record[context_end(record) :])
@@ -102,7 +106,7 @@ def is_sum(total: bytes) -> bool:
 
 
 def anchor_of(total: bytes) -> bytes:
-    """Return the version of the entry with which a total is removed: its own, unless it is a sum."""
+    """Return the version whose removal removes this total: the anchor's for a sum, otherwise the total's own."""
     return total[TOTAL_BASE_AT:TOTAL_HEADER_BYTES] if is_sum(total) else total[:VERSION_BYTES]
 
 
@@ -155,9 +159,10 @@ def counting(cell: Cell) -> tuple[bytes | None, list[bytes]]:
 
 
 def is_result_current(latest: bytes | None, totals: list[bytes]) -> bool:
-    """Return whether the result in the only total is the value of the cell, given what `counting` returns.
+    """Return whether a cell has a single total, whose stored result is still the cell's value.
 
-    That result is what the leader has told its clients. A sum may differ from it in the last digit.
+    The arguments come from `counting`. The stored result is what the leader replied to its client. Adding up the cell
+    again could differ from it in the last digit.
     """
     return len(totals) == 1 and totals[0][TOTAL_BASE_AT:TOTAL_HEADER_BYTES] == (
         latest[:VERSION_BYTES] if latest is not None else NO_VERSION
@@ -178,9 +183,9 @@ def value_of(cell: Cell) -> bytes:
 
 
 def sum_of(numbers: list[bytes]) -> bytes:
-    """Add numbers.
+    """Add decimal numbers exactly.
 
-    If the first one is a text that another node has written meanwhile, the increments cannot be added to it.
+    The first may be non-numeric text that another node wrote concurrently. That text is then returned unchanged.
     """
     try:
         return b"%d" % sum(map(int, numbers))
@@ -208,7 +213,7 @@ def with_increment(cell: Cell, version: bytes, amount: bytes, result: bytes) -> 
         if total[ACTOR_AT:VERSION_BYTES] == version[ACTOR_AT:] and (
             not cell[0] or total[TOTAL_BEGAN_AT:TOTAL_BASE_AT] > cell[0][0][:STAMP_BYTES]
         ):
-            # The usual case: one leader goes on counting.
+            # The usual case: the same leader increments again.
             amount = sum_of([total[TOTAL_HEADER_BYTES : total.index(b" ", TOTAL_HEADER_BYTES)], amount])
             return [cell[0], [b"%b%b%b %b" % (version, total[TOTAL_BEGAN_AT:TOTAL_HEADER_BYTES], amount, result)]]
     latest, totals = counting(cell)

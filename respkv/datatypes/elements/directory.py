@@ -1,11 +1,13 @@
-"""Finds the section or the block of a place, or of a rank. Pure.
+"""A two-level index that finds a section or a block (a *unit*) by place or by rank. Pure.
 
-A small directory has a single unit. A *divided* one lists pages, and these list the units (see `units`). Only the list
-of the pages has to be in memory: about a thousandth of the data.
+A *place* is the sort key of an element (see `sections`), and its *rank* is its index in that order. A small directory
+has a single unit. A *divided* one lists pages, and the pages list the units (see `units`). Only the list of pages has
+to be in memory: about a thousandth of the data.
 
-Rule 1: A change begins with `own`, which makes the unit and its page private. `grow`, `divide` and `delete` then apply
-to that unit. A section of a page keeps its digest, so whatever changes its cells has to update or clear that.
-Rule 2: The single unit of a directory that is not divided is always in memory, and has no row of its own.
+Rule 1: A change begins with `own`, which copies the unit and its page if they are shared (copy-on-write). `grow`,
+`divide` and `delete` then apply to this *owned* unit. `own` keeps the digest of a section in a page, so code that
+changes the section's cells must update or clear the digest.
+Rule 2: The single unit of an undivided directory is always in memory, and has no row of its own on disk.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ UNITS_MAX = 64
 _NO_PAGES: Final[list[Page]] = []
 
 Span = tuple[bytes, bytes, Unit]
-"""A unit with the place at which it begins, and that at which the next one does. That is empty for the last one."""
+"""(start place, start place of the next unit, unit). The second item is empty for the last unit."""
 
 
 def _without_prefix(prefixes: bytes, at: int) -> bytes:
@@ -38,14 +40,14 @@ class Directory:
         """The single unit, or None if the directory is divided."""
         self.count = only.count
         self.size_bytes = only.packed_bytes
-        """The sum of `packed_bytes`."""
+        """The sum of the units' `packed_bytes`."""
         self._pages = _NO_PAGES
         self._bounds = NO_PLACES
         """The place at which each page but the first begins."""
         self._prefixes = b""
         self._account: Account | None = None
         self._page_at = self._at = 0
-        """Where the unit is that `own` or `unit_at` has returned."""
+        """The page index and the unit index of the unit that `own` or `unit_at` returned last."""
 
     def unit_class(self) -> Callable[[], Unit]:
         raise NotImplementedError
@@ -66,7 +68,10 @@ class Directory:
         return units[self._at]
 
     def span_at(self, place: bytes, *, is_before: bool = False) -> Span:
-        """Return the unit that has a place, or else the last one that begins before it. Before b"" is the last one."""
+        """Return the span of the unit that covers `place`.
+
+        With `is_before`, return the last unit that begins before `place`. An empty `place` then means the last unit.
+        """
         if self.only is not None:
             return b"", b"", self.only
         outer = self._bounds
@@ -89,7 +94,7 @@ class Directory:
         return self._pages[-1].open()[-1] if is_last else self._pages[0].open()[0]
 
     def spans(self, start: bytes = b"") -> Iterator[Span]:
-        """Yield the units from that of a place on. The directory may change between two of them."""
+        """Yield the spans in order, starting with the one that covers `start`. The directory may change in between."""
         while True:
             span = self.span_at(start)
             yield span
@@ -98,7 +103,7 @@ class Directory:
                 return
 
     def units_with_stamps(self, *, after: int, last: int) -> Iterator[Unit]:
-        """Yield the units that may have stamps above `after` and not above `last`. It reads no other page."""
+        """Yield the units that may have stamps in (after, last]. Pages without such stamps are not read."""
         if self.only is not None:
             yield self.only
         for page in self._pages:
@@ -108,7 +113,7 @@ class Directory:
                         yield unit
 
     def count_before(self, place: bytes) -> int:
-        """Return how many elements the units before that of a place have."""
+        """Return the number of elements in all units before the unit that covers `place`."""
         if self.only is not None:
             return 0
         pages, number, count = self._pages, index_of(self._bounds, self._prefixes, place), 0
@@ -125,7 +130,7 @@ class Directory:
         return count
 
     def units_in_ranks(self, start: int, stop: int) -> list[tuple[int, Unit]]:
-        """Return the units with the elements from rank `start` to before `stop`, each with the rank of its first."""
+        """Return the units that hold the ranks [start, stop), each with the rank of its first element."""
         if self.only is not None:
             return [(0, self.only)] if start < min(stop, self.count) else []
         pages, number, before = self._pages, 0, 0
@@ -150,7 +155,7 @@ class Directory:
         return found
 
     def bytes_in_ranks(self, start: int, stop: int) -> int:
-        """Return about how long the elements from rank `start` to before `stop` are. It reads two pages at most."""
+        """Return the approximate size of the elements with the ranks [start, stop). Reads at most two pages."""
         return max(self._bytes_before(stop) - self._bytes_before(start), 0)
 
     def _bytes_before(self, rank: int) -> int:
@@ -171,7 +176,7 @@ class Directory:
     # --- changing
 
     def own(self, place: bytes) -> Unit:
-        """Return the unit of a place, to change it."""
+        """Return the unit that covers `place`, for writing. A shared unit is copied first."""
         if self.only is not None:
             return self._own_only(self.only)
         self._page_at = index_of(self._bounds, self._prefixes, place)
@@ -180,11 +185,11 @@ class Directory:
         return self._own_unit(page)
 
     def own_found(self) -> Unit:
-        """Return the unit that `unit_at` has just returned, to change it."""
+        """Like `own`, for the unit that `unit_at` has just returned."""
         return self._own_unit(self._own_page()) if self.only is None else self._own_only(self.only)
 
     def own_edge(self, *, is_last: bool) -> Unit:
-        """Return the first or the last unit, to change it."""
+        """Like `own`, for the first or the last unit."""
         if self.only is not None:
             return self._own_only(self.only)
         self._page_at = len(self._bounds) if is_last else 0
@@ -238,7 +243,7 @@ class Directory:
         return self._page_at == len(self._bounds) and self._at == len(self._pages[self._page_at].bounds)
 
     def grow(self, unit: Unit, count: int, size: int) -> None:
-        """Note that the owned unit has got more elements and bytes. The numbers may be negative."""
+        """Record that the owned unit has gained `count` elements and `size` bytes. Both may be negative."""
         unit.count += count
         unit.packed_bytes += size
         self.count += count
@@ -250,7 +255,7 @@ class Directory:
             unit.recount()
 
     def divide(self, bounds: list[bytes], units: list[Unit]) -> None:
-        """Replace the owned unit by several. It may be among them. `bounds` has the places of all but the first."""
+        """Replace the owned unit with `units`, which may include it. `bounds` has the starts of all but the first."""
         if self.only is not None:
             self.fill_with(bounds, units)
             return
@@ -279,7 +284,7 @@ class Directory:
             self._prefixes = self._prefixes[:at] + prefixes_of(outer) + self._prefixes[at:]
 
     def _paged(self, bounds: list[bytes], units: list[Unit]) -> tuple[list[bytes], list[Page]]:
-        """Put units into pages that are about half full. Also returns the bounds of these."""
+        """Group units into pages that are about half full. Returns the bounds between the pages, and the pages."""
         step = UNITS_MAX // 2 + 1
         pages: list[Page] = []
         for first in range(0, len(units), step):
@@ -307,11 +312,11 @@ class Directory:
             self._prefixes = _without_prefix(self._prefixes, at)
             page.drop()
         if len(self._pages) == 1 and len(self._pages[0].open()) == 1:
-            # Rule 2: the row of the last unit is deleted by the next freeze.
+            # A single unit has no row (rule 2), so keep a copy. The next freeze (write to disk) deletes the old row.
             self.fill_with([], [self._pages[0].open()[0].copy()])
 
     def fill_with(self, bounds: list[bytes], units: list[Unit]) -> None:
-        """Replace all units by some that are in memory and not stored."""
+        """Replace all units with `units`, which must be in memory and not yet on disk."""
         self.free(len(self._pages))
         self.count = sum([unit.count for unit in units])
         self.size_bytes = sum([unit.packed_bytes for unit in units])
@@ -325,7 +330,7 @@ class Directory:
         self._prefixes = prefixes_of(self._bounds)
 
     def refer_to(self, bounds: list[bytes], summaries: list[Summary], stored: Account) -> None:
-        """Let an empty directory stand for pages that were not read yet."""
+        """Point an empty directory at pages on disk, without reading them."""
         self.only, self._account, self._bounds, self._pages = None, Account(), bounds, []
         self._prefixes, new_unit = prefixes_of(bounds), self.unit_class()
         for summary in summaries:
@@ -338,7 +343,7 @@ class Directory:
     # --- all units
 
     def share(self) -> SharedDirectory:
-        """Return the present state for a reader that goes on after the next change. It takes no time for each unit."""
+        """Return a copy-on-write snapshot that later changes do not affect. This visits only the pages."""
         pages = self._pages.copy()
         if self.only is not None:
             self.only.is_shared = True
@@ -356,26 +361,26 @@ class Directory:
             yield from page.units.copy()
 
     def list_bytes(self) -> int:
-        """Return what the list of the pages takes. It is in memory as long as the key is."""
+        """Return the memory used by the list of pages, which stays in memory as long as the key does."""
         return UNIT_BYTES * len(self._pages)
 
     def unstored_bytes(self) -> int:
-        """Return what the pages and their units take that cannot leave memory before a freeze has stored them."""
+        """Return the memory used by pages and units that are not on disk yet, and so cannot be evicted."""
         return 0 if self._account is None else self._account.used_bytes
 
     def memory_bytes(self) -> int:
-        """Return what it takes in memory, without its stored units. Their account counts those."""
+        """Return the memory used by this directory. Units that are on disk are left out: their account counts them."""
         return self.list_bytes() + self.unstored_bytes() if self.only is None else self.only.memory_bytes()
 
     def last_page_bytes(self) -> int:
-        """Return what the page that `free` takes next has in memory, with its units."""
+        """Return the memory used by the last page and its units, which `free` releases next."""
         if not self._pages:
             return 0
         page = self._pages[-1]
         return page.memory_bytes() + sum([unit.memory_bytes() for unit in page.units])
 
     def free(self, pages_max: int) -> bool:
-        """Free some pages, which the collection does not need any more. Returns whether there are more."""
+        """Free up to `pages_max` pages of a directory that is no longer needed. Returns whether pages remain."""
         for _ in range(min(pages_max, len(self._pages))):
             page = self._pages.pop()
             for unit in page.units:
@@ -385,7 +390,7 @@ class Directory:
 
 
 class SharedDirectory:
-    """A directory as it was at one moment. Reading it keeps no unit in memory."""
+    """A snapshot of a directory. Units that it reads from disk are not kept in memory."""
 
     __slots__ = ("_view", "_viewed", "bounds", "pages")
 
@@ -396,7 +401,7 @@ class SharedDirectory:
         self._view: tuple[list[bytes], list[Unit]] = ([], [])
 
     def pages_in(self, start: bytes, end: bytes) -> list[Span]:
-        """Return the pages that overlap a range of places. An empty end stands for the last place."""
+        """Return the pages that overlap a range of places. An empty `end` means no upper limit."""
         first = bisect_right(self.bounds, start)
         last = bisect_left(self.bounds, end) if end else len(self.bounds)
         return [

@@ -1,4 +1,4 @@
-"""Random names of a part, and scans through all of them. Pure."""
+"""Random sampling and cursor-based scans over the names in a part, as for SRANDMEMBER and HSCAN. Pure."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from respkv.errors import RefusalError
 from respkv.resp.budget import Budget
 
 CURSOR_BITS: Final = 53
-"""Some clients keep cursors as floating point numbers, which are exact up to this size."""
+"""Some clients keep cursors as floating-point numbers, which are exact up to this many bits."""
 REPEATED_MAX: Final = 1_000_000
 REPEATED_BYTES_MAX: Final = 64 << 20
 """The limit for a reply with repeated names. Without it, a short command could ask for a reply of any length."""
@@ -54,7 +54,7 @@ def lists_all(cells: Cells, count: int) -> bool:
 
 
 def budget_of_repeated() -> Budget:
-    """Return the budget for the names that a negative count asks for, or for their values."""
+    """Return the size limit for a reply with repeated names or their values, which a negative count asks for."""
     return Budget(
         REPEATED_BYTES_MAX,
         f"value is out of range: the repeated elements would have more than {REPEATED_BYTES_MAX} bytes",
@@ -67,10 +67,9 @@ def _short_enough(names: list[bytes]) -> list[bytes]:
 
 
 def scan(cells: Cells, position: int, count: int) -> tuple[int, list[bytes]]:
-    """Return about `count` names from a position on, and the next position, or 0 at the end.
+    """Return the next cursor position (0 at the end), and about `count` names from `position` on.
 
-    Positions are hashes, so they mean the same on every node. A scan finds each name that exists from its beginning to
-    its end.
+    Positions are hashes, so they mean the same on every node. A scan returns every name that exists throughout it.
     """
     if position >> CURSOR_BITS:
         return 0, []

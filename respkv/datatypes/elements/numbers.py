@@ -37,7 +37,7 @@ class Numbers(ABC):
         """Return the offset in a sum of the list of versions that it has replaced."""
 
     def replaced_by(self, total: bytes) -> list[bytes]:
-        """Return the versions of the totals that a sum has replaced, as long as a replica may still hold them."""
+        """Return the versions of the totals that a sum has replaced. It lists them while a replica may hold them."""
         if not is_sum(total):
             return []
         return [total[at : at + VERSION_BYTES] for at in range(self.replaced_at(total), len(total), VERSION_BYTES)]
@@ -50,7 +50,7 @@ class Numbers(ABC):
 
     @abstractmethod
     def has_increment(self, total: bytes) -> bool:
-        """Return whether a total or a sum has well-formed numbers behind its header."""
+        """Return whether a total or a sum has well-formed numbers after its header."""
 
     # --- receipts
 
@@ -64,7 +64,7 @@ class Numbers(ABC):
 
     @abstractmethod
     def nothing(self) -> bytes:
-        """Return the increment of a total that was removed whole."""
+        """Return the increment of a total whose whole amount was removed: zero."""
 
     # --- folds
 
@@ -80,11 +80,11 @@ class Numbers(ABC):
 
     @abstractmethod
     def increment_between(self, old: bytes | None, new: bytes | None) -> bytes | None:
-        """Return the increment that leads from one result of `Part.get` to another, or None if there is none."""
+        """Return the increment that turns `old` into `new` (results of `Part.get`), or None if no increment can."""
 
     @abstractmethod
     def split(self, increment: bytes) -> tuple[bytes, bytes]:
-        """Return the amount and the result, as `Part.add` takes them."""
+        """Split an increment into the amount and the result, as `Part.add` takes them."""
 
     @abstractmethod
     def bound_in(self, entry: bytes) -> bytes:

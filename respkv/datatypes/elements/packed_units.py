@@ -1,7 +1,7 @@
 """Finds and changes single elements in the MessagePack of a section or a block. Pure.
 
 Unpacking a unit, packing it again and freeing its objects takes about ten times as long, and three times the memory.
-Most units that are read from the tables are used only once before they leave memory again.
+Most units that are read from disk are used only once before they are evicted again.
 
 Rule: The result has exactly the bytes that packing the changed dictionary or list would give.
 """
@@ -14,10 +14,10 @@ import msgspec
 from librt.strings import read_u16_be, read_u64_be
 
 PACKED_USES_MAX: Final = 8
-"""A unit that is used more often is unpacked."""
+"""A packed unit that is accessed more often than this is unpacked."""
 MISSING: Final = -1
 UNKNOWN: Final = 0
-"""What the searches return instead of an offset. Only unpacking can answer after `UNKNOWN`."""
+"""Results of the searches that are not offsets. After `UNKNOWN`, the caller has to unpack the unit."""
 
 _BIN_8: Final = 0xC4
 _BIN_16: Final = 0xC5
@@ -92,7 +92,7 @@ def with_cell(packed: bytes, at: int, name: bytes, cell: object, *, count: int) 
 
 
 def find_member(packed: bytes, member: bytes) -> int:
-    """Return the offset at which a member stands or belongs, or UNKNOWN. All members have at least 8 bytes."""
+    """Return the offset of a member or of its insertion point, or UNKNOWN. All members have at least 8 bytes."""
     at, prefix = _first_at(packed), read_u64_be(member, 0)
     while at < len(packed):
         end = _end_of(packed, at)
@@ -106,7 +106,7 @@ def find_member(packed: bytes, member: bytes) -> int:
 
 
 def with_member(packed: bytes, at: int, member: bytes, *, count: int) -> bytes:
-    """`at` is from `find_member`, and `count` is the new number of members."""
+    """Insert a member. `at` is from `find_member`, and `count` is the new number of members."""
     return _spliced(packed, at, at, _encode(member), count=count, is_map=False)
 
 

@@ -1,4 +1,4 @@
-"""The elements of one type in a collection, and the delta of their changes. Pure.
+"""A *part* holds the elements of one type in a collection, and records their changes for the next delta. Pure.
 
 The classes in `kinds` say which part each type has, and what its cells hold.
 """
@@ -28,7 +28,7 @@ from respkv.versions.records import ACTOR_AT, VERSION_BYTES, have_same, stamp_at
 
 
 class Changes:
-    """What was done to some cells. None stands for no cell."""
+    """The old and the new contents of changed cells, for deltas and for undo. None means that the cell is absent."""
 
     __slots__ = ("after", "before")
 
@@ -36,7 +36,7 @@ class Changes:
         self.after: dict[bytes, Cell | None] = {}
         """Each cell after its last change."""
         self.before: list[Cell | None] = []
-        """What they were before their first change, in the same order."""
+        """Each cell before its first change, in the order of `after`."""
 
     def note(self, name: bytes, old: Cell | None, cell: Cell | None) -> None:
         self.after[name] = cell
@@ -69,13 +69,13 @@ class Part:
         self.receipts: Cells | None = None
         """The receipts of the key, if it has any. Set with `kind` and `numbers` by `use_receipts`."""
         self.reset: list[tuple[bytes, bytes]] | None = None
-        """(name, total) for each total that the present command has removed, and that may need a receipt."""
+        """(name, total) for each total that the current command has removed, and that may need a receipt."""
         self.touched = Changes()
-        """What the leader has changed since the last delta."""
+        """The leader's changes since the last delta."""
         self.version = b""
-        """The version of the present change."""
+        """The version of the current change."""
         self.context: CausalContext
-        """What this copy has seen. Set by a change."""
+        """The causal context of this copy. Set when a change begins."""
 
     def __len__(self) -> int:
         return len(self.cells)
@@ -85,9 +85,9 @@ class Part:
         return self.cells.remove(name) if cell is None else self.cells.put(name, cell)
 
     def replace_if(self, name: bytes, cell: Cell | None, versions: bytes, at: int) -> bool:
-        """Replace a cell only if it is the single entry whose version begins at `at`. Returns whether it was.
+        """Replace a cell only if it is a single entry with the version at `versions[at:]`. Returns whether it was.
 
-        That is nearly always the case, so the cell is looked up only once.
+        The version nearly always matches, so this replaces first and undoes on a mismatch, which saves a lookup.
         """
         old = self.replace(name, cell)
         if (
@@ -100,34 +100,34 @@ class Part:
         return False
 
     def remove_listed(self, gone: list[tuple[int, bytes, bytes]], at: int) -> int:
-        """Apply some removals of a delta from `at` on together, if the type has a faster way than `replace`.
+        """Apply a run of a delta's removals in bulk, starting at `gone[at]`, if the type has a fast way to do so.
 
-        Returns the index of the first removal that it has not applied.
+        Returns the index of the first removal that was not applied.
         """
         return at
 
     def after_undo(self) -> None:
-        """Forget what was concluded from changes that have been taken back."""
+        """Drop any state that was derived from changes that have just been undone."""
 
     def use_receipts(self, kind: int, numbers: Numbers, cells: Cells | None) -> None:
         self.kind, self.numbers, self.receipts = kind, numbers, cells
 
     def follow_receipt(self, name: bytes) -> None:
-        """Take note that the receipts for an element have changed."""
+        """Update derived state after the receipts for an element have changed."""
 
     def build_order(self) -> None:
-        """Build what a large part needs beside its cells before it is changed."""
+        """Build the *orders* that a large part needs before a change: sorted indexes, such as members by score."""
 
     def build_order_gradually(self) -> Iterator[None]:
         """Build the part's indexes over its cells, in steps between which other threads can run."""
         yield None
 
     def counted(self, name: bytes, cell: Cell) -> Cell:
-        """Return a cell without the increments that were removed, to read it."""
+        """Return a cell for reading, without the increments that receipts have removed."""
         return cell if self.receipts is None else remainder(self.kind, self.numbers, name, cell, receipts=self.receipts)
 
     def note_reset(self, name: bytes, totals: list[bytes]) -> None:
-        """Note that the present change has removed some totals."""
+        """Record that the current change has removed some totals, so that receipts can be written for them."""
         for total in totals:
             if self.receipts is not None or not have_same(total, ACTOR_AT, self.version, ACTOR_AT):
                 if self.reset is None:
@@ -142,50 +142,50 @@ class Part:
                 self.note_reset(name, [total])
 
     def collapse(self, version: bytes, living: frozenset[bytes]) -> None:
-        """Make a single value of each cell that has several entries, unless a living actor may add to them."""
+        """Reduce each cell with several entries to a single value, unless a living actor has a total in it."""
         for name, cell in [(name, cell) for name, cell in self.cells.items() if not isinstance(cell, bytes)]:
             if living.isdisjoint([total[ACTOR_AT:VERSION_BYTES] for total in cell[1]]):
                 self.cells.put(name, version + (self.get(name) or b""))
 
     def directories(self) -> list[Directory]:
-        """Return the cells, and the orders that were built of them. All are stored together."""
+        """Return the cells, followed by the orders (sorted indexes) that were built. They are all stored together."""
         return [self.cells]
 
     def is_divided(self) -> bool:
-        """Return whether its cells or an order have pages. An order may keep its pages longer than the cells."""
+        """Return whether the cells or any order have pages. An order may keep its pages longer than the cells."""
         return any(directory.is_divided for directory in self.directories())
 
     def pack_order_state(self) -> bytes:
-        """Return what has to be stored with the orders besides their members, or else what only this copy knows."""
+        """Return local state to store on disk with the part: the orders' metadata, or data that is not replicated."""
         return b""
 
     def restore_orders(self, state: bytes) -> None:
         """Begin with empty orders, which the caller fills. `state` is from `pack_order_state`."""
 
     def forget_orders(self) -> None:
-        """Drop the orders, because their rows are deleted. They are built again when they are needed."""
+        """Drop the orders, because their rows on disk are deleted. They are rebuilt on demand."""
         for order in self.directories()[1:]:
             while order.free(1):
                 pass
 
     def cache_bytes(self) -> int:
-        """Return about how much memory it takes for what it has decoded from its cells, and can decode again."""
+        """Return the approximate memory of data that is cached after decoding the cells, and can be decoded again."""
         return 0
 
     def drop_cache(self) -> None:
-        """Free what `cache_bytes` counts."""
+        """Free the decoded data that `cache_bytes` counts."""
 
     def free(self) -> bool:
-        """Free some of a large part that nobody needs any more. Returns whether there is more."""
+        """Free one page of a large part that is no longer needed. Returns whether to call this again."""
         return any(directory.free(1) for directory in self.directories())
 
     def cells_with_stamps(self, *, after: int, last: int) -> Iterator[tuple[bytes, Cell]]:
-        """Yield at least the cells with a stamp above `after` and not above `last`. Other sections are not read."""
+        """Yield the cells of all sections that may have a stamp in (after, last]. Other sections are not read."""
         for unit in self.cells.units_with_stamps(after=after, last=last):
             yield from as_section(unit).view().items()
 
     def drop_removed(self, theirs: Cells, seen: CausalContext) -> None:
-        """Remove the entries that another copy has seen and does not have any more, given its cells."""
+        """Remove the entries that another copy has removed: those that it has `seen`, but that `theirs` lacks."""
         changed: list[tuple[bytes, Cell | None]] = []
         for name, cell in self.cells_with_stamps(after=seen.before_first(), last=stamp_at(seen.newest(), 0)):
             their_cell = theirs.get(name)
@@ -196,7 +196,7 @@ class Part:
                     changed.append((name, None))
                 continue
             held = versions_in(their_cell) if their_cell is not None else []
-            # A sum that has overtaken its anchor is removed with it, too.
+            # Include the anchors: a sum that arrived before its anchor is also removed with that anchor.
             versions = versions_in(cell) + anchors_in(cell)
             removed = [version for version in versions if version not in held and seen.has_seen(version)]
             if removed:
@@ -215,7 +215,7 @@ class Part:
         return value_of(cell if self.receipts is None else self.counted(name, cell))
 
     def values(self) -> dict[bytes, bytes]:
-        """Return what `get` does for each name."""
+        """Return each name with its value, as `get` returns it."""
         return {name: self.get(name) or b"" for name in self.cells}
 
     def change(self, name: bytes, cell: Cell | None) -> Cell | None:
@@ -238,7 +238,7 @@ class Part:
         return self.put(name, value)
 
     def rewrite(self, name: bytes, value: bytes) -> None:
-        """Write an element. A field keeps its expiry."""
+        """Write an element. Unlike with `put`, a hash field keeps its expiry."""
         self.put(name, value)
 
     def add(self, name: bytes, amount: bytes, result: bytes) -> None:
@@ -261,15 +261,15 @@ class Part:
 
 
 class PlainPart(Part):
-    """The elements of a set, a list or a stream. They have no totals and no order beside their cells.
+    """The elements of a set, a list or a stream. They have no totals and no separate sorted index.
 
-    So many of them can be removed section by section, which bypasses `replace`.
+    This allows bulk removals section by section, which bypass `replace`.
     """
 
     __slots__ = ()
 
     def remove_ranks(self, ranks: list[int]) -> list[bytes]:
-        """Remove the cells with these sorted ranks in the order of iteration, and return their names."""
+        """Remove the cells with these ranks, and return their names. `ranks` is sorted, in iteration order."""
         names: list[bytes] = []
         while len(names) < len(ranks):
             removed = self.cells.remove_ranks(ranks, len(names))
@@ -301,24 +301,24 @@ class OrderedPart(PlainPart):
 
 
 class Parts(ABC):
-    """All parts of one key. This is what the classes of the types know of a `Collection`."""
+    """All parts of one key: the subset of `Collection` that the classes of the types depend on."""
 
     __slots__ = ("context", "parts")
 
     def __init__(self, context: CausalContext) -> None:
         self.context = context
         self.parts: dict[int, Part] = {}
-        """By type. Beside hidden ones, there is more than one only after two leaders have written different types."""
+        """The parts by type code. Several visible parts exist only after two leaders have written different types."""
 
     @abstractmethod
     def changing(self, kind: int) -> Part:
-        """Return the part of a hidden type, to write it in the present change. It is created if it is missing."""
+        """Return the part of a hidden type for writing in the current change. A missing part is created."""
 
 
 def delta_of(
     kind: int, numbers: Numbers | None, touched: list[Changes]
 ) -> tuple[dict[bytes, Cell], list[tuple[int, bytes, bytes]]]:
-    """Return what was written to the cells of one type, and what was removed, as in `cells.Body`."""
+    """Return the written cells and the removals for the delta of one type, in the form of `cells.Body`."""
     changes = touched[0]
     if len(touched) > 1:
         changes = Changes()

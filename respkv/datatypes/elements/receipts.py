@@ -1,21 +1,20 @@
-"""How much of each total a reset has removed (format 5). Pure.
+"""Receipts record how much of each counter total a reset has removed (format 5). Pure.
 
-A *reset* removes or overwrites a number: DEL, GETDEL, HDEL, HSET, ZPOPMIN and so on. Another leader that does not know
-of it yet goes on with its running total (see `cells`), which includes the removed increments. So the reset leaves a
-*receipt*, and a total counts only with what it has beyond its receipt.
+A *reset* removes or overwrites a number: DEL, GETDEL, HDEL, HSET, ZPOPMIN and so on. Another leader that has not seen
+the reset keeps adding to its running total (see `cells`), which still includes the removed increments. So the reset
+leaves a *receipt* with the removed amount, and readers subtract that amount from the total.
 
 Receipts are the cells of a hidden type, `RECEIPTS`. They are merged, repaired and stored like all other cells.
 
-    name    the type of the number (1 byte), the actor of the total (8 bytes), the name of the number
-    value   the stamp of the removed total, the stamp at which it began (8 bytes each), and its amount (see
-            `numbers`)
+- Name: the type of the number (1 byte), the actor of the total (8 bytes), the name of the number.
+- Value: the stamp of the removed total, the stamp at which it began (8 bytes each), and its amount (see `numbers`).
 
-Rule 1: A leader's own total needs no receipt, because that leader begins a new one.
+Rule 1: A leader's own total needs no receipt, because that leader begins a new total after its reset.
 Rule 2: An actor has one running total in a cell, and begins another only after that one was removed. So the latest
-receipt for an actor includes the earlier ones, and two leaders that reset a number at once subtract nothing twice.
-Rule 3: A receipt is needed as long as any copy has its total, or its actor may not know of the reset. It goes with
-the tombstone of its key, or by a fold (see `folding`). Each reset of its total writes it again, so its version tells
-since when it may be unused.
+receipt for an actor includes the earlier ones, and two leaders that reset a number concurrently subtract nothing twice.
+Rule 3: A receipt is needed as long as any copy has its total, or the total's actor may not have seen the reset. It is
+purged with the tombstone of its key, or removed by a fold (see `folding`). Each reset of the total rewrites the
+receipt, so the receipt's version is the earliest time since which it can have been unused.
 """
 
 from __future__ import annotations
@@ -35,13 +34,13 @@ from respkv.datatypes.elements.sections import Cells
 from respkv.versions.records import ACTOR_AT, STAMP_BYTES, VERSION_BYTES, have_same, stamp_at
 
 RECEIPTS: Final = ord("r")
-"""The hidden type. No record has it as its own type: a key with nothing but receipts is a tombstone."""
+"""The code of the hidden type. It is never the type of a record: a key with only receipts is a tombstone."""
 RECEIPTS_MAX = 100_000
 """With this many receipts in a key, resets add no further ones. It is not `Final`, because tests change it."""
 NAME_AT: Final = 9
 """Where the name of the number begins in the name of a receipt."""
 AMOUNT_AT: Final = 16
-"""In the value of a receipt."""
+"""The offset of the amount in the value of a receipt."""
 
 
 def name_of(kind: int, name: bytes, total: bytes) -> bytes:
@@ -50,7 +49,7 @@ def name_of(kind: int, name: bytes, total: bytes) -> bytes:
 
 
 def latest_in(cell: Cell | None) -> bytes:
-    """Return the value of the receipt that includes the others in a cell, or nothing if there is no cell."""
+    """Return the value of the latest receipt in a cell, which includes the others. It is empty if `cell` is None."""
     if cell is None:
         return b""
     if isinstance(cell, bytes):
@@ -65,12 +64,12 @@ def receipt_for(numbers: Numbers, total: bytes) -> bytes:
 
 
 def applies_to(receipt: bytes, total: bytes) -> bool:
-    """Return whether a receipt covers some of a total of its actor."""
+    """Return whether a receipt covers any part of `total`. Both must belong to the same actor."""
     return len(receipt) > 0 and stamp_at(total, TOTAL_BEGAN_AT) <= stamp_at(receipt, 0)
 
 
 def remainder(kind: int, numbers: Numbers, name: bytes, cell: Cell, *, receipts: Cells | dict[bytes, Cell]) -> Cell:
-    """Return a cell whose totals have only what no reset has removed, to read it. That may be the cell itself."""
+    """Return a cell for reading, with the receipts subtracted from its totals. If none applies, that is `cell`."""
     if isinstance(cell, bytes):
         return cell
     totals: list[bytes] = cell[1]
@@ -102,7 +101,7 @@ def has_other_totals(cells: Cells, actor: bytes) -> bool:
 
 
 def is_in_use(name: bytes, cell: Cell, numbers: Cells | None) -> bool:
-    """Return whether a receipt applies to any total, given its name and cell, and the cells of its type."""
+    """Return whether the receipt with this name and cell applies to any total in `numbers`, the cells of its type."""
     totals = entries_of(None if numbers is None else numbers.get(name[NAME_AT:]))[1]
     receipt = latest_in(cell)
     return any(have_same(total, ACTOR_AT, name, 1) and applies_to(receipt, total) for total in totals)

@@ -1,8 +1,8 @@
-"""The cells of one type, which are divided into sections once they are many or long. Pure.
+"""The cells of one type, which are divided into *sections* once there are many or they are large. Pure.
 
-The cells of a section follow one another in the order of their places: the place of an element of a list or a stream is
-its name, that of any other cell is the hash of its name. So a section can be packed, written to the tables, read again
-and copied alone, and a change of a collection with a million cells costs no more than a change of a small one.
+A section holds a contiguous range of *places*, which are sort keys. In an ordered type, such as a list or a stream, the
+place of a cell is its name. In other types it is the hash of the name. Each section is packed, written to disk, read
+and copied on its own, so changing a collection with a million cells costs no more than changing a small one.
 `directory` finds the sections.
 """
 
@@ -25,31 +25,38 @@ from respkv.datatypes.elements.units import CONTAINER_BYTES, DIGESTS, LAST_STAMP
 from respkv.versions.records import stamp_at
 
 CELLS_MAX = 256
-"""With more cells a section is split. When a quarter of it is left in all sections, they become a single one. It is not
-`Final`, because the simulator changes it in compiled files, too."""
+"""A section with more cells is split. All sections are joined when at most a quarter as many cells are left.
+
+It is not `Final`, because the simulator changes it in compiled files, too.
+"""
 BYTES_MAX = 1 << 20
-"""A longer collection is repaired in pieces."""
+"""A collection with more bytes than this is repaired in chunks."""
 UNDIVIDED_BYTES_MAX = 4 * BYTES_MAX
-"""Few cells stay together up to this length."""
+"""A part with at most `CELLS_MAX` cells stays in a single section up to this size."""
 SECTION_BYTES_MAX = 8 << 10
-"""A longer section of divided cells is split, unless it has a single cell. A change of a section that is only in the
-tables reads and writes all of it."""
+"""In a divided part, a larger section is split unless it has a single cell.
+
+Sections are small because changing one that is only on disk reads and rewrites all of it.
+"""
 FRAMING_BYTES: Final = 4
-"""About what packing adds to a name and its cell."""
+"""The approximate MessagePack overhead of a name and its cell."""
 CELL_BYTES: Final = 110
-"""What a cell takes in memory in addition to its packed bytes."""
+"""The memory overhead of an open cell, in addition to its packed bytes."""
 FOLLOWED_CHANGES_MAX: Final = 32
-"""A digest is updated for this many changes of a section. After more, the next freeze computes it from all cells."""
+"""A section's digest is updated incrementally for this many changes.
+
+After more changes, the next freeze (write to disk) recomputes it from all cells.
+"""
 _digest: Final = xxh64_digest
 _int_digest: Final = xxh64_intdigest
-"""Compiled code finds constants without a dictionary."""
+"""The hash functions are bound to `Final` names, which compiled code reads without a dictionary lookup."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(dict[bytes, bytes | list[list[bytes]]]).decode
 
 
 class Section(Unit):
-    """Some cells of a collection: open (`cells`), packed, or only in the tables."""
+    """A range of a collection's cells. It is open (decoded in `cells`), packed in memory, or only on disk."""
 
     __slots__ = ("cells", "changes_count", "names", "packed", "packed_uses_count")
 
@@ -63,12 +70,12 @@ class Section(Unit):
         self.packed_bytes = len(packed) if cells is None else bytes_in(cells)
         self.count = count if cells is None else len(cells)
         self.names = NO_PLACES
-        """The names in order, if that matters and they were needed."""
+        """The sorted names, cached by `order`. Only ordered types need them."""
         self.packed_uses_count = 0
         self.changes_count = 0
 
     def open(self) -> dict[bytes, Cell]:
-        """Return the cells, to read them."""
+        """Return the cells for reading. They are decoded if necessary, and stay open."""
         self.is_used = True
         cells = self.cells
         if cells is None:
@@ -85,7 +92,7 @@ class Section(Unit):
         return self.open().get(name)
 
     def change(self, name: bytes, *, old: Cell | None, cell: Cell | None) -> None:
-        """Replace the cell that `get` has returned. None stands for no cell. `Directory.grow` has to follow."""
+        """Replace the cell `old` from `get` with `cell`. None means absent. The caller must call `Directory.grow`."""
         if self.digest:
             self._update_summary(name, old=old, cell=cell)
         if self.cells is None:
@@ -100,7 +107,7 @@ class Section(Unit):
             self.open()[name] = cell
 
     def _find(self, name: bytes) -> int:
-        """Return what `find_cell` does for a section that is not open, or UNKNOWN if it should be opened."""
+        """Search a packed section with `find_cell`. Returns UNKNOWN if the section should be opened instead."""
         self.packed_uses_count += 1
         if self.packed_uses_count > PACKED_USES_MAX or self.packed_bytes > SECTION_BYTES_MAX:
             return UNKNOWN
@@ -154,7 +161,7 @@ class Section(Unit):
     def summarize(self) -> None:
         if self.digest:
             return
-        # Halves stay small integers.
+        # Sum the two 32-bit halves of the hashes separately, so that the sums stay small integers.
         high = low = newest = 0
         oldest = LAST_STAMP
         for name, cell in self.view().items():
@@ -193,7 +200,7 @@ def as_section(unit: Unit) -> Section:
 
 
 class Cells(Directory):
-    """Cells by name."""
+    """A mapping from names to cells, stored in one or more sections."""
 
     __slots__ = ("_is_ordered",)
 
@@ -202,7 +209,7 @@ class Cells(Directory):
     ) -> None:
         """`is_ordered` says that the order of the names matters, as in lists and streams.
 
-        Cells that are not divisible are only read.
+        Without `is_divisible` the cells stay in one section however many there are, and must only be read.
         """
         section = Section({} if cells is None else cells)
         super().__init__(section)
@@ -288,14 +295,14 @@ class Cells(Directory):
             self._shrink(is_empty=not section.count)
 
     def _shrink(self, *, is_empty: bool) -> None:
-        """End a removal from the owned section of divided cells."""
+        """After a removal from divided cells: delete the owned section if it is empty, and join if little is left."""
         if is_empty:
             self.delete()
         if self.count <= CELLS_MAX // 4 and self.size_bytes <= UNDIVIDED_BYTES_MAX // 4:
             self.join()
 
     def remove_section(self, name: bytes) -> dict[bytes, Cell]:
-        """Remove the whole section of a name from divided cells, and return what it had."""
+        """Remove the whole section that holds `name`, and return its cells. The cells must be divided."""
         cells = as_section(self.own(self._place(name))).open()
         self._shrink(is_empty=True)
         return cells
@@ -322,9 +329,9 @@ class Cells(Directory):
         return at
 
     def remove_ranks(self, ranks: list[int], at: int) -> dict[bytes, Cell]:
-        """Remove the cells with some sorted ranks from `at` on, as long as they are in one section, and return them.
+        """Remove and return the cells with the sorted ranks `ranks[at:]`, as far as they lie in one section.
 
-        The ranks count in the order of iteration, and include the `at` cells that earlier calls have removed.
+        Ranks count in iteration order, and still include the `at` cells that earlier calls have removed.
         """
         before, unit = self.units_in_ranks(ranks[at] - at, ranks[at] - at + 1)[0]
         names, first = list(as_section(unit).open()), before + at
@@ -340,7 +347,7 @@ class Cells(Directory):
         return removed
 
     def _end_removals(self, section: Section, size: int) -> None:
-        """Note that cells with this many bytes were deleted from the dictionary of the owned section."""
+        """Update the counts after cells of `size` bytes were deleted directly from the owned section's dictionary."""
         section.names, section.digest = NO_PLACES, 0
         self.grow(section, len(section.open()) - section.count, -size)
         if self.only is None:
@@ -349,7 +356,7 @@ class Cells(Directory):
     # --- sections
 
     def _extend(self, section: Section, name: bytes, cell: Cell) -> bool:
-        """Begin a new section for the first or the last element. Return False if the name stands between others."""
+        """Start a new section for an element added at either end. Returns False if the caller has to split instead."""
         if not self._is_ordered or (section.packed_bytes > SECTION_BYTES_MAX and section.count > 1):
             return False
         if self.owns_last() and name > section.order()[-1]:
@@ -361,7 +368,7 @@ class Cells(Directory):
         return True
 
     def _split(self, section: Section) -> None:
-        """Divide a section into equal ones, which have about half of the maximum or somewhat more."""
+        """Split a section into equal sections, each about half of the maximum size or somewhat more."""
         cells = section.open()
         names = sorted(cells) if self._is_ordered else sorted(cells, key=_digest)
         parts_count = max(2 * section.packed_bytes // SECTION_BYTES_MAX, 2 * section.count // CELLS_MAX, 2)
@@ -389,17 +396,17 @@ class Cells(Directory):
         return [(low, as_section(unit)) for low, _, unit in self.spans()]
 
     def fill(self, sections: list[tuple[bytes, Section]]) -> None:
-        """Take over sections in the order of their places."""
+        """Replace the contents with these (start place, section) pairs, which are sorted by place."""
         self.fill_with([start for start, _ in sections[1:]], [section for _, section in sections])
 
     def together(self) -> dict[bytes, Cell]:
-        """Return all cells, to read them."""
+        """Return all cells as one dictionary, which must not be modified."""
         return dict(self.items()) if self.only is None else as_section(self.only).view()
 
     def close_unused(self) -> Iterator[int]:
-        """Pack the sections that were not used since the last time.
+        """Pack the open sections that were not used since the last call.
 
-        Yields for each one how many cells it has packed.
+        Yields the number of packed cells for each open section, so that the caller can pause.
         """
         for unit in self.units_in_memory():
             section = as_section(unit)
@@ -440,7 +447,7 @@ class Cells(Directory):
             yield as_section(unit).view()
 
     def first(self) -> bytes:
-        """Return the first name, if they are in order."""
+        """Return the lowest name. Only for ordered types."""
         return as_section(self.edge(is_last=False)).order()[0]
 
     def last(self) -> bytes:
@@ -449,9 +456,9 @@ class Cells(Directory):
     def walk(
         self, *, left: bool, start: bytes = b"", end: bytes = b""
     ) -> Iterator[tuple[list[bytes], dict[bytes, Cell]]]:
-        """Yield (names in order, cells) of each section of an ordered type, from the left or from the right.
+        """Yield (sorted names, cells) for each section of an ordered type, from the left or from the right.
 
-        They are the names from `start` up to `end`, which is not included. An empty end stands for the last one.
+        Only the names in [start, end) are listed. An empty `end` means no upper limit.
         """
         while True:
             low, high, unit = self.span_at(start) if left else self.span_at(end, is_before=True)
@@ -464,11 +471,11 @@ class Cells(Directory):
             start, end = (high, end) if left else (start, low)
 
     def rank(self, name: bytes) -> int:
-        """Return how many names come before this one, if they are in order."""
+        """Return how many names sort before `name`. Only for ordered types."""
         return self.count_before(name) + bisect_left(as_section(self.unit_at(name)).order(), name)
 
     def ranges(self, start: int, stop: int) -> list[tuple[list[bytes], dict[bytes, Cell]]]:
-        """Return (names in order, cells) by section, for the elements of a list from `start` to before `stop`."""
+        """Return (sorted names, cells) for each section, limited to the ranks [start, stop) of an ordered type."""
         found: list[tuple[list[bytes], dict[bytes, Cell]]] = []
         for before, unit in self.units_in_ranks(start, stop):
             section = as_section(unit)
@@ -489,7 +496,7 @@ def size_of(cell: Cell) -> int:
 
 
 def bytes_in(cells: dict[bytes, Cell]) -> int:
-    """Return about how long some cells are when they are packed."""
+    """Return the approximate packed size of some cells."""
     size = 0
     for name, cell in cells.items():
         size += len(name) + size_of(cell) + FRAMING_BYTES

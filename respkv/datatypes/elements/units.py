@@ -1,12 +1,13 @@
-"""The units of a large collection. Each is one row in the tables, and enters and leaves memory alone. Pure.
+"""The units of a large collection. Each is one row in RocksDB, and is loaded and evicted on its own. Pure.
 
-A *unit* is a section of cells, a block of an order, or a *page*, which lists some of either. A unit that is not in
-memory is read when it is needed, within the turn. So commands and merges need not know where their cells are.
+A *unit* is a section of cells, a block of a sorted index, or a *page*, which lists sections or blocks. A unit that is
+not in memory is read synchronously on first use, within the event-loop iteration. So commands and merges need not know
+whether their cells are in memory.
 
-Rule 1: A unit that is shared never changes. A change copies it first. All units of a shared page count as shared.
-Rule 2: A unit that is stored is shared. So its row is written once, and stays valid until it is deleted.
-Rule 3: Leaving memory replaces the containers of a unit, and never empties them. Reading any other unit can make this
-one leave, while the caller still uses them.
+Rule 1: A shared unit never changes: a write copies it first. All units of a shared page count as shared.
+Rule 2: A unit that is stored on disk is shared. So its row is written once, and stays valid until it is deleted.
+Rule 3: Evicting a unit replaces its lists and dictionaries, and never empties them in place. Reading any other unit can
+evict this one while a caller is still using them.
 """
 
 from __future__ import annotations
@@ -19,19 +20,19 @@ import msgspec
 from librt.strings import read_u64_be
 
 UNIT_BYTES: Final = 260
-"""What a unit takes in the list of its page or its directory, with the place at which it begins."""
+"""The memory that a unit and its start place take in the list of its page or its directory."""
 CONTAINER_BYTES: Final = 300
-"""What a unit in memory takes besides its elements."""
+"""The memory overhead of a loaded unit, besides its elements."""
 SEARCHES_WITHOUT_PREFIXES: Final = 4
-"""Building the prefixes of a page is not worth it for so few searches."""
+"""A page builds its `prefixes` only after this many searches. For fewer, that does not pay off."""
 DIGESTS: Final = 1 << 64
 LAST_STAMP: Final = (1 << 64) - 1
 
 Summary = tuple[int, int, int, int, int, int]
-"""What is known of a stored unit without reading it: the fields from `Unit.row` to `Unit.newest`."""
+"""The metadata of a stored unit, known without reading it: (row, count, packed_bytes, digest, oldest, newest)."""
 
 NO_PLACES: Final[list[bytes]] = []
-"""Stands for a list that is not in memory, and is never changed."""
+"""A shared placeholder for a list that is not in memory. It must never be modified."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_page: Final = msgspec.msgpack.Decoder(tuple[list[bytes], list[Summary]]).decode
 
@@ -42,7 +43,7 @@ def prefixes_of(bounds: list[bytes]) -> bytes:
 
 
 def index_of(bounds: list[bytes], prefixes: bytes, place: bytes) -> int:
-    """Return how many bounds are not above a place."""
+    """Return `bisect_right(bounds, place)`, computed faster with the `prefixes_of` the bounds."""
     number = read_u64_be(place if len(place) >= 8 else place.ljust(8, b"\0"), 0)
     low, high = 0, len(bounds)
     # Nearly all changes of lists and streams are at their ends.
@@ -60,9 +61,10 @@ def index_of(bounds: list[bytes], prefixes: bytes, place: bytes) -> int:
 
 
 class Account:
-    """Counts the memory of some units.
+    """Counts the memory of a group of units.
 
-    Each divided directory has one for the units that the tables lack. `storage.section_cache` has all stored ones.
+    Each divided directory has an account for its units that are not on disk yet. `storage.section_cache` has the
+    account for all stored units.
     """
 
     __slots__ = ("cache", "used_bytes")
@@ -70,30 +72,30 @@ class Account:
     def __init__(self) -> None:
         self.used_bytes = 0
         self.cache: Account | None = None
-        """The account of the stored units that these are copies of. It makes room when a copy is unpacked."""
+        """The account of the stored units that these units were copied from. It evicts when a copy is unpacked."""
 
     def read(self, unit: Unit) -> bytes:
         """Return the row of a unit that is not in memory."""
         raise AssertionError(f"a unit with {unit.count} elements has left memory, although it is not stored")
 
     def keep(self, unit: Unit) -> None:
-        """Note that a unit has come into memory, or was unpacked."""
+        """Record that a unit was loaded into memory, or was unpacked."""
         size = unit.counted_bytes
         unit.recount()
         if self.cache is not None:
             self.cache.note_copy(unit.counted_bytes - size)
 
     def note_copy(self, size: int) -> None:
-        """Note that a change has copied one of these units. The copy of `size` bytes cannot leave memory yet."""
+        """Record that a write has copied one of these units. The copy takes `size` bytes and cannot be evicted yet."""
 
     def release(self, unit: Unit) -> None:
-        """Stop counting a unit, which its collection does not have any more."""
+        """Stop counting a unit that was removed from its collection."""
         self.used_bytes -= unit.counted_bytes
         unit.counted_bytes = 0
 
 
 class Unit:
-    """What sections, blocks and pages have in common."""
+    """The base class of sections, blocks and pages."""
 
     __slots__ = (
         "account",
@@ -112,35 +114,35 @@ class Unit:
 
     def __init__(self) -> None:
         self.row = 0
-        """The number of its row in the tables, or 0."""
+        """The number of this unit's row on disk, or 0 if it has none."""
         self.count = 0
-        """How many cells or members it has. A page has those of its units."""
+        """The number of cells or members. For a page, it is the sum over its units."""
         self.packed_bytes = 0
-        """About how long these are when they are packed."""
+        """The approximate packed size of the cells or members."""
         self.digest = 0
-        """A hash of the cells, to compare them with those of other replicas. 0 until `summarize` was called."""
+        """A hash of the cells, for comparing replicas. It is 0 until `summarize` is called."""
         self.oldest = 0
         self.newest = 0
-        """Bounds of the stamps in the cells. They are valid while there is a digest."""
+        """The lower and the upper bound of the stamps in the cells. They are valid only while `digest` is set."""
         self.account: Account | None = None
         self.counted_bytes = 0
-        """What `account` has counted for it."""
+        """The bytes that `account` currently counts for this unit."""
         self.is_shared = False
         self.is_stored = False
-        """Whether `account` can read it again. The rows of formats before 8 are read only at a start."""
+        """Whether `account` can read this unit from disk. Rows of formats before 8 are read only at startup."""
         self.is_dropped = False
         self.is_used = True
 
     def memory_bytes(self) -> int:
-        """Return what its content takes in memory at present."""
+        """Return the memory that the unit's content currently uses."""
         raise NotImplementedError
 
     def pack(self) -> bytes:
-        """Return the content of its row."""
+        """Serialize the content for the unit's row."""
         raise NotImplementedError
 
     def unpack(self, packed: bytes) -> None:
-        """Take over the content of a row."""
+        """Load the content from a row."""
         raise NotImplementedError
 
     def copy(self) -> Unit:
@@ -148,7 +150,7 @@ class Unit:
         raise NotImplementedError
 
     def leave(self) -> None:
-        """Drop the content, which the tables have."""
+        """Evict the content from memory. It can be read from disk again."""
         raise NotImplementedError
 
     def summarize(self) -> None:
@@ -159,7 +161,7 @@ class Unit:
         return self.row, self.count, self.packed_bytes, self.digest, self.oldest, self.newest
 
     def refer_to(self, summary: Summary, account: Account | None) -> None:
-        """Let a new unit stand for a row that was not read yet."""
+        """Point a new unit at a row on disk, without reading it."""
         self.row, self.count, self.packed_bytes, self.digest, self.oldest, self.newest = summary
         self.account, self.is_stored, self.is_shared = account, True, True
 
@@ -172,20 +174,20 @@ class Unit:
             self.account.keep(self)
 
     def recount(self) -> None:
-        """Tell the account what this unit takes now."""
+        """Update the account with this unit's current memory use."""
         if self.account is not None and not self.is_dropped:
             size = self.memory_bytes()
             self.account.used_bytes += size - self.counted_bytes
             self.counted_bytes = size
 
     def drop(self) -> None:
-        """Note that the collection does not have this unit any more. Readers that share it can still use it."""
+        """Record that this unit was removed from its collection. Snapshots that share it can still read it."""
         if self.account is not None and not self.is_dropped:
             self.account.release(self)
         self.is_dropped = True
 
     def may_have_stamps(self, *, after: int, last: int) -> bool:
-        """Return whether any stamp may be above `after` and not above `last`."""
+        """Return whether the unit may have a stamp in (after, last]."""
         return not self.digest or (self.newest > after and self.oldest <= last)
 
 
@@ -193,7 +195,7 @@ NO_UNITS: Final[list[Unit]] = []
 
 
 class Page(Unit):
-    """Some sections or blocks that follow one another."""
+    """A run of adjacent sections or blocks."""
 
     __slots__ = ("bounds", "new_unit", "prefixes", "searches_count", "units")
 
@@ -204,11 +206,11 @@ class Page(Unit):
         self.bounds = NO_PLACES
         """The place at which each unit but the first begins."""
         self.prefixes = b""
-        """Those of the bounds, if they were searched often since these have changed."""
+        """The cached `prefixes_of(bounds)`. It is empty until the page has been searched several times."""
         self.searches_count = 0
 
     def index_of(self, place: bytes) -> int:
-        """Return which unit has a place. The page is open."""
+        """Return the index of the unit that covers `place`. The page must be open."""
         if not len(self.prefixes):
             self.searches_count += 1
             if self.searches_count <= SEARCHES_WITHOUT_PREFIXES:
@@ -224,7 +226,7 @@ class Page(Unit):
             self.packed_bytes += unit.packed_bytes
 
     def open(self) -> list[Unit]:
-        """Return the units. `bounds` is in memory, too, until another unit is read."""
+        """Return the units, reading the page if necessary. `bounds` is valid too, until another unit is read."""
         self.is_used = True
         if not self.units:
             self.unpack(self.read())
@@ -277,5 +279,5 @@ class Page(Unit):
 
 
 def rows_in_page(packed: bytes) -> list[int]:
-    """Return the numbers of the rows that the row of a page lists."""
+    """Return the row numbers of the units that a packed page lists."""
     return [summary[0] for summary in _decode_page(packed)[1]]

@@ -45,7 +45,7 @@ MASK: Final = b"\x03"
 TOTALS: Final = b"\x04"
 MASK_BITS: Final = 1024
 MIDDLE: Final = 1 << 63
-"""The place of the text's own elements. Prepended elements get lower places, and appended ones higher places."""
+"""The place (sort key) of an array's original elements. Prepended elements get lower places, appended ones higher."""
 
 _STEP_MIN: Final = 0x10
 _LONG_STEP: Final = 0xF0
@@ -224,7 +224,7 @@ def _is_body(entry: bytes) -> bool:
 
 
 def _is_json(text: bytes) -> bool:
-    """Check the syntax without making any value."""
+    """Check the JSON syntax without building the value."""
     try:
         _check_json(text)
     except (msgspec.MsgspecError, RecursionError):

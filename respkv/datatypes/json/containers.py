@@ -1,4 +1,7 @@
-"""An object or an array of a document, with the changes that override its text. `tree` updates them. Pure.
+"""An object or an array of a document, in decoded form. Pure.
+
+A container holds the value from its stored text, and the later changes that override it (see `cells`). `tree` builds
+the containers and keeps them up to date.
 
 Rule: References point only from child to parent. Without cycles, a dropped tree is freed at once, and does not wait for
 the garbage collector.
@@ -14,7 +17,7 @@ from respkv.datatypes.json.texts import Json
 
 
 class Text:
-    """The decoded text of a link that clients see."""
+    """The decoded JSON text that a visible link points to."""
 
     __slots__ = ("blanks", "dead_bytes", "id", "rank", "size", "written")
 
@@ -23,7 +26,7 @@ class Text:
         self.size = size
         """The length of its JSON."""
         self.dead_bytes = 0
-        """How many of those bytes a trim would free."""
+        """How many bytes of the JSON belong to deleted or replaced members, which a trim would free."""
 
 
 class Container(ABC):
@@ -50,11 +53,11 @@ class Container(ABC):
         self.written: Json = written
         """The value in the stored text. It never changes."""
         self.value: Json = written
-        """What clients see."""
+        """The current value, as clients see it."""
         self.epoch = -1
         """The tree's epoch when `value` was last copied.
 
-        A reader may hold the value of an earlier epoch, so copy first.
+        A reader may still hold a value from an earlier epoch, so such a value is copied before it is changed.
         """
         self.masks: dict[int, int] = {}
         """The bits of the deleted positions, including blanks, by the number of their mask."""
@@ -164,7 +167,7 @@ class Members(Container):
             self.value.pop(self._keys[position], None)
 
     def sort(self) -> None:
-        """Restore the order of the keys. Only those with a rank need sorting."""
+        """Restore the order of the keys. Only keys with a rank need sorting."""
         value, ranks = self.value, self._ranks
         keys = [key for key in self._keys if key in value and key not in ranks] + sorted(ranks, key=self._order)
         members = [(key, value[key]) for key in keys]

@@ -82,7 +82,7 @@ class Document:
         return contents.tree(root) if isinstance(contents, Contents) else Tree(_NO_CELLS, root)
 
     def exists(self) -> bool:
-        """Return whether there is a value. There is none if the body's removal has arrived before the root link's."""
+        """Return whether the document has a value. It has none if the body's removal arrived before the link's."""
         return bool(shown_link(self._contents(), self._links())[0])
 
     def _unchanged_text(self) -> bytes:
@@ -194,7 +194,7 @@ class Document:
         return result
 
     def edit(self, edits: Edits) -> None:
-        """Make the changes that a long script has made in a copy of this document."""
+        """Apply the changes that a long script has made to its copy of this document."""
         root = self._root()
         repeat(edits, self._changing(), {text_id: root.new_text_id() for text_id in edits.text_ids})
 
@@ -229,7 +229,7 @@ class Document:
             name = mask_name(container.id, number)
             contents.put(name, mask_value(bits_in(contents.cells.get(name)) | bits))
 
-    # --- freeing what is dead
+    # --- freeing dead data
 
     def _collect(self, contents: Contents, *, root: Cell | None) -> None:
         if len(contents.cells):
@@ -237,7 +237,7 @@ class Document:
                 contents.remove(name)
 
     def _remove_inside(self, contents: Contents, container: Container, slots: list[bytes]) -> None:
-        """Remove the cells inside the values in some slots, including those below concurrent links that have lost."""
+        """Remove the cells inside the values in these slots, including the values of concurrent links that lost."""
         value_ids: list[bytes] = []
         for slot in slots:
             if slot in container.targets:
@@ -263,7 +263,10 @@ class Document:
 
 
 def must_mask(container: Container, slot: bytes) -> bool:
-    """Return whether the deletion of a member sets a mask: always if the text has a position for it (rule 5)."""
+    """Return whether deleting a member must set a mask: always if the stored text has a position for it.
+
+    That includes a position that is blank here, because another leader's trim may win and still have the member.
+    """
     return 0 <= position_in(slot) < len(container.written)
 
 

@@ -36,10 +36,10 @@ from respkv.versions.records import VERSION_BYTES
 
 
 class Edits(msgspec.Struct, array_like=True):
-    """The changes of the hidden cells."""
+    """A script's changes to the hidden cells of a document."""
 
     text_ids: list[bytes]
-    """The ids that the script has made, in their order."""
+    """The ids of the texts that the script has created, sorted."""
     removed: list[bytes]
     written: dict[bytes, bytes]
     increments: dict[bytes, tuple[bytes, bytes]]
@@ -50,7 +50,7 @@ _decode: Final = msgspec.msgpack.Decoder(Edits).decode
 
 
 def packed_edits(differences: Iterable[tuple[bytes, Cell | None]], *, old: Cells, seen: CausalContext) -> bytes:
-    """Return the edits, given the changed cells, and the cells and the context that the script began with."""
+    """Serialize the edits, given the changed cells, and the cells and the causal context that the script began with."""
     edits = Edits([], [], {}, {})
     text_ids: set[bytes] = set()
     for name, cell in differences:
@@ -86,7 +86,7 @@ def unpacked_edits(packed: bytes) -> Edits | None:
 
 
 def repeat(edits: Edits, contents: Part, new_ids: dict[bytes, bytes]) -> None:
-    """Make the changes. `new_ids` has an id for each of `Edits.text_ids`."""
+    """Apply the edits. `new_ids` maps each of `Edits.text_ids` to its new id."""
 
     def renamed(name: bytes) -> bytes:
         return new_ids.get(name[:ID_BYTES], name[:ID_BYTES]) + name[ID_BYTES:]

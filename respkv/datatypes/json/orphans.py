@@ -1,4 +1,7 @@
-"""Finds the dead cells of a document, which can never become visible again. It decodes no JSON. Pure.
+"""Garbage detection for JSON documents: finds the *dead* cells, which can never become visible again. Pure.
+
+Deleting or replacing a value, perhaps on another leader, can leave the cells inside that value unreachable. This module
+finds them by following names and links (see `cells`). It decodes no JSON.
 
 Rule 1: A cell is dead only if this copy has seen the write of its text, and of every text above it. Deltas can arrive
 out of order, so any other cell is *early*: it belongs to a value that has yet to arrive.
@@ -30,7 +33,7 @@ from respkv.versions.records import VERSION_BYTES
 
 
 def early_cells(cells: Cells, seen: CausalContext) -> dict[bytes, Cell]:
-    """Return the cells that a deletion of the document spares (rule 2)."""
+    """Return the cells that survive a deletion of the document, because their texts are not `seen` yet."""
     if all(map(seen.has_seen, {name[:VERSION_BYTES] for name in cells})):
         return {}
     dead = set(dead_names(cells, seen, root=None))
@@ -58,12 +61,12 @@ def dead_names(cells: Cells, seen: CausalContext, *, root: Cell | None) -> list[
 
 
 def early_texts(text_ids: list[bytes], seen: CausalContext) -> list[bytes]:
-    """Return the texts whose write this copy has not seen (rule 1)."""
+    """Return the ids of the texts whose write this copy has not seen. Their cells must be kept."""
     return [text_id for text_id in text_ids if not seen.has_seen(text_id[:VERSION_BYTES])]
 
 
 def texts_kept_by(cell: Cell | None) -> list[bytes]:
-    """Return the texts of all links in a cell, including the links that have lost (rule 3)."""
+    """Return the ids of the texts of all links in a cell. A link that has lost counts too, as it may reappear."""
     return [target_of(link) for link in links_in(cell)]
 
 
@@ -82,7 +85,7 @@ def is_covered(cells: Cells, name: bytes) -> bool:
 
 
 def names_inside(cells: Cells, value_ids: list[bytes]) -> list[bytes]:
-    """Return the names of all cells of some values, and of everything inside them. Empties the list."""
+    """Return the names of all cells of some values, and of everything inside them. Empties `value_ids`."""
     found: list[bytes] = []
     while value_ids:
         for name in names_below(cells, value_ids.pop()):

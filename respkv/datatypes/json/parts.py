@@ -13,15 +13,14 @@ FOLLOWED_MAX: Final = 4096
 """If more cells than this change between two reads, the tree is rebuilt instead of updated."""
 SEARCHED_AT_ONCE_MAX: Final = 256
 SEARCH_SHARE: Final = 8
-"""A document with more than SEARCHED_AT_ONCE_MAX cells is searched for dead ones only after 1/SEARCH_SHARE of its
-cells or bytes have changed.
+"""A document with more than SEARCHED_AT_ONCE_MAX cells is searched for dead cells less often.
 
-This keeps the amortized cost of a change constant.
+The search waits until 1/SEARCH_SHARE of its cells or bytes have changed, which keeps the amortized cost constant.
 """
 
 
 class Root(Part):
-    """The root link."""
+    """The part that holds the root link of a document."""
 
     __slots__ = ("_count", "_counted")
 
@@ -52,7 +51,7 @@ class Contents(Part):
         self.tidy_root: Cell | None = None
         """The root links at the last search."""
         self._changed_count = self._changed_bytes = 0
-        """The changes since the last search for dead cells."""
+        """The number and the size of the changes since the last search for dead cells."""
 
     def replace(self, name: bytes, cell: Cell | None) -> Cell | None:
         old = self.cells.remove(name) if cell is None else self.cells.put(name, cell)

@@ -38,7 +38,7 @@ __all__ = ["NESTING_MAX", "PATH_BYTES_MAX", "Location", "Match", "Path", "parse_
 
 PATH_BYTES_MAX: Final = 4096
 NESTING_MAX: Final = 16
-"""How many filters and parentheses may be inside each other."""
+"""The maximum nesting depth of filters and parentheses."""
 _CACHED_PATHS_MAX: Final = 1024
 _CACHED_BYTES_MAX: Final = 256
 
@@ -115,7 +115,7 @@ def _parse(word: bytes) -> Path:
 
 
 class _Parser:
-    """Recursive descent. Blanks may stand between any two tokens."""
+    """A recursive descent parser. Whitespace is allowed between any two tokens."""
 
     def __init__(self, text: str) -> None:
         self._text = text

@@ -13,7 +13,7 @@ from respkv.errors import ClientError, RefusalError
 
 CHARACTERS_MAX: Final = 4096
 SIZE_MAX: Final = 4096
-"""The limit on the parts of a regular expression, with each `{n,m}` written out."""
+"""The maximum number of nodes in a regular expression, with each `{n,m}` expanded."""
 GROUPS_DEEP_MAX: Final = 16
 
 _COUNT: Final = re.compile(r"[*+?]|\{([0-9]{1,9})(?:(,)([0-9]{1,9})?)?\}")
@@ -65,7 +65,7 @@ class Assertion:
     size: int = 1
 
     def holds(self, before: str, after: str) -> bool:
-        """An empty string stands for the start or the end of the text."""
+        """Return whether the assertion holds between two characters. An empty string is the text's start or end."""
         if self.kind in {"start", "end"}:
             return not (before if self.kind == "start" else after)
         if self.kind in {"line start", "line end"}:
@@ -95,7 +95,7 @@ Regex = Characters | Assertion | Choice | Repetition
 
 
 def parse_regex(text: str) -> Choice:
-    """Raises ClientError if the expression is invalid, unsupported or too large."""
+    """Parse a regular expression. Raises ClientError if it is invalid, unsupported or too large."""
     if len(text) > CHARACTERS_MAX:
         raise RefusalError(f"a regular expression can have at most {CHARACTERS_MAX} characters")
     return _Parser(text).whole()
@@ -155,7 +155,7 @@ class _Parser:
         return Repetition(atom, least, most, _checked(1 + least * atom.size + optional * (atom.size + 1)))
 
     def _atom(self, depth: int) -> Regex | None:
-        """Return None for `(?flags)`, which matches nothing itself."""
+        """Parse one atom. Returns None for `(?flags)`, which matches nothing itself."""
         sign = self._next()
         if sign == "(":
             return self._group(depth)

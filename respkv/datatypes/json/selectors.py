@@ -19,7 +19,7 @@ Match: TypeAlias = tuple[Location, Json]
 STEPS_MAX: Final = 1_000_000
 """The limit on the work of one search. A step is about one value that is visited or compared."""
 _NOTHING: Final = object()
-"""The operand of a path that has no match, or several."""
+"""The value of a filter's operand whose path has no match, or several."""
 
 
 class Search:
@@ -68,7 +68,7 @@ class Selector:
     """One part of a path."""
 
     def select(self, location: Location, value: Json, found: list[Match], search: Search) -> None:
-        """Append what this selects of `value` to `found`."""
+        """Append this selector's matches in `value` to `found`."""
         raise NotImplementedError
 
 
@@ -267,7 +267,7 @@ class RegexMatch(Condition):
 
 
 def are_equal(left: Json, right: Json, search: Search) -> bool:
-    """Unlike Python's `==`, this tells `true` from 1."""
+    """Compare two JSON values. Unlike Python's `==`, this distinguishes `true` from 1."""
     search.charge(_steps_to_compare(left))
     if not _are_of_one_type(left, right):
         return False

@@ -1,4 +1,4 @@
-"""JSON as clients send and get it, and its limits."""
+"""Parses and formats the JSON that clients send and receive, and enforces its limits."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Json: TypeAlias = Any
 
 TEXT_BYTES_MAX: Final = 8 << 20
 DEPTH_MAX: Final = 127
-"""How many objects and arrays may be inside each other, as in Redis."""
+"""The maximum nesting depth of objects and arrays, as in Redis."""
 INTEGER_MIN: Final = -(1 << 63)
 INTEGER_MAX: Final = (1 << 64) - 1
 """Integers outside this range become doubles, as in Redis."""
@@ -82,7 +82,7 @@ def pieces_of(value: Json, *, indent: bytes, newline: bytes, space: bytes) -> It
 
 
 def depth_of(value: Json) -> int:
-    """Return how many objects and arrays are inside each other. A scalar has 0."""
+    """Return the nesting depth of objects and arrays in a value. A scalar has depth 0."""
     depth = 0
     level = [value] if isinstance(value, (dict, list)) else []
     while level:

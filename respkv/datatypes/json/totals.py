@@ -71,7 +71,7 @@ def shown_number(written: Json, cell: Cell) -> Json:
 
 
 def amount_for(written: Json, cell: Cell | None, *, result: Json) -> bytes:
-    """Return the amount that leads to a result (rule 1)."""
+    """Return the exact amount to add so that the number, with all its totals, equals `result`."""
     distance = _EXACT.subtract(Decimal(repr(result)), _exact_sum(written, counting(cell)[1]))
     return f"{distance:f}".encode()
 

@@ -1,4 +1,7 @@
-"""The decoded value of a document, which follows the changes of its cells. Pure.
+"""The decoded value of a JSON document, cached in memory and updated as its cells change. Pure.
+
+A document is stored as JSON texts plus cells that override parts of them (see `cells`). A `Tree` combines these into
+the Python value that commands read, so that a small change does not decode the whole document again.
 
 Rule 1: The tree is updated only from the cells. Commands, merges and undos all report the cells that they have changed,
 and `follow` reads those again. So the tree always equals one that is newly built from the same cells.
@@ -113,7 +116,7 @@ class Tree:
             return member_id(container.id, position), container.text, container.written_at(position)
         return b"", container.text, None
 
-    # --- following the cells
+    # --- applying changed cells
 
     def follow(self, names: Iterable[bytes]) -> None:
         """Update the tree for the cells that have changed."""
@@ -173,12 +176,12 @@ class Tree:
                 members.sort()
         self._unsorted.clear()
 
-    # --- showing members
+    # --- rebuilding members
 
     def _show(self, container: Container, slot: bytes, names: list[bytes] | None = None) -> None:
         """Rebuild a member from the cells.
 
-        `names`, if the caller knows them, are the cells and blanks inside the text's own value for this slot.
+        If the caller already knows them, `names` are the cells and blanks inside the slot's value in the stored text.
         """
         self._forget(container, slot)
         self._read_links(container, slot)
@@ -285,7 +288,7 @@ class Tree:
         self.size -= size
 
     def _own(self, container: Container) -> None:
-        """Copy the value of a container before a change, if a reader may hold it (rule 2)."""
+        """Copy the value of a container before a change, if a reader may still hold it (copy-on-write)."""
         if container.epoch != self._epoch:
             container.value, container.epoch = container.value.copy(), self._epoch
             if container.parent is not None:
@@ -312,7 +315,7 @@ def _positions(container: Container, number: int, bits: int) -> list[int]:
 
 
 def _framing_bytes(container: Container, slot: bytes) -> int:
-    """Return what a link adds to the JSON beside its value: a comma, and a key with its quotes and colon."""
+    """Return the bytes that a link adds to the JSON besides its value: a comma, and a key with quotes and colon."""
     if position_in(slot) >= 0 or container.parent is None:
         return 0
     return len(encode(key_in(slot))) + 2 if isinstance(container, Members) else 1

@@ -42,7 +42,7 @@ class PartKind(ABC):
 
     def __init__(self, *, code: int, is_ordered: bool, numbers: Numbers | None) -> None:
         self.code = code
-        """The letter that stands for it in records."""
+        """The letter that identifies this type in records."""
         self.is_ordered = is_ordered
         """Whether the cells are sorted by name. If not, they are sorted by the hashes of their names."""
         self.numbers = numbers
@@ -89,11 +89,11 @@ class HiddenKind(PartKind):
 
 
 class Pieces(ABC, Generic[V]):
-    """How backups and imports move a large value with ordinary commands. An element is a tuple of words."""
+    """How backups and imports move a large value in chunks, with ordinary commands. An element is a tuple of words."""
 
     def __init__(self, *, measure: bytes, scan: bytes, write: bytes, words_count: int) -> None:
         self.measure, self.scan, self.write = measure, scan, write
-        """The commands that count the elements, read some with a cursor, and add some."""
+        """The commands that count the elements, read a batch with a cursor, and add a batch."""
         self.words_count = words_count
         """How many words of a reply to `scan` make an element."""
 
@@ -138,7 +138,7 @@ class Kind(PartKind, Generic[P, V]):
         self.name = name
         """The reply to TYPE."""
         self.feature = feature
-        """What a cluster needs before such a key is created, or None if every format has this type."""
+        """The format feature that the cluster needs before such a key is created, or None if all formats have it."""
         self.is_patched_whole = is_patched_whole
         """Whether a long script writes back the whole value, as RESTORE would, instead of the changed cells.
 
@@ -151,9 +151,9 @@ class Kind(PartKind, Generic[P, V]):
         The decoder for a module starts reading at the module's id. All decoders raise MalformedDumpError.
         """
         self.pieces = pieces
-        """How to move a large value in pieces. None if it is read with one DUMP, and written as its cells."""
+        """How to move a large value in chunks. None if it is read with one DUMP, and written as its cells."""
         self.empty = cast("P", self.empty_part())
-        """Stands for a missing key in commands that read. It must not be changed."""
+        """The empty value that read commands use for a missing key. It must not be changed."""
 
     @property
     def travels_as_cells(self) -> bool:
@@ -177,10 +177,10 @@ class Kind(PartKind, Generic[P, V]):
         return part.values().items()
 
     def read_in_steps(self, number: int, reader: FileReader) -> Iterator[tuple[bytes, ...]] | None:
-        """Read a long value of a file, given the number of its type, with only a few elements in memory.
+        """Stream a large value from an RDB file, given its RDB type, with only a few elements in memory.
 
-        The elements are those of `pieces`, or else of `cells_of`. None means that one of the `readers` has to read the
-        whole value. Iterating raises what they do.
+        The elements have the form of `pieces`, or of `cells_of` if the type has no `pieces`. Returns None if one of the
+        `readers` has to read the whole value. Iterating raises the same errors as the `readers`.
         """
         return None
 
@@ -193,7 +193,7 @@ class Kind(PartKind, Generic[P, V]):
         return None
 
     def dump_cells(self, cells: Iterable[tuple[bytes, ...]]) -> bytes:
-        """Return what `dump` would for a key with these names and values of cells."""
+        """Return the result of `dump` for a key with these cells, which are given as (name, value)."""
         part = self.empty_part()
         part.version, part.context = NO_VERSION, CausalContext()
         for cell in cells:
@@ -243,13 +243,13 @@ class Kind(PartKind, Generic[P, V]):
         """Return a payload that one of the `readers` reads, without its footer. `seen` is the key's context."""
 
     def bits_bytes(self, parts: Parts) -> int:
-        """Return the length of the bits that `dump` writes. Cells leave out zeros, so a short key may have many."""
+        """Return the size of the bit array that `dump` writes. Cells omit zeros, so the key may be far smaller."""
         return 0
 
     def dump_in_steps(self, parts: Parts, now_ms: int) -> Iterator[bytes]:
-        """Yield the result of `dump` in short pieces, or nothing if the key has no visible contents.
+        """Yield the result of `dump` in short chunks, or nothing if the key has no visible contents.
 
-        Only a few sections are needed at a time, and no order is built. The default yields a single piece.
+        Only a few sections are in memory at a time, and no sorted index is built. The default yields a single chunk.
         """
         part = self.for_reading(parts, now_ms)
         if part is not None:
@@ -261,7 +261,7 @@ class Kind(PartKind, Generic[P, V]):
 
     @abstractmethod
     def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
-        """Copy the elements of a key, with new versions, into an empty key on whose part a change has begun."""
+        """Copy the elements of a key into an empty key, with new versions. A change of `target` must have begun."""
 
 
 def by_section(cells: Cells) -> Iterator[dict[bytes, Cell]]:

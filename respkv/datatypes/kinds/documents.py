@@ -1,4 +1,4 @@
-"""JSON documents, and the hidden type that has all their cells but the root link (see `json.cells`). Pure."""
+"""The type of JSON documents, and the hidden type with all their cells but the root link (see `json.cells`). Pure."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ from respkv.errors import ClientError, MalformedDumpError
 
 MODULE_NAME: Final = "ReJSON-RL"
 MODULE_ID: Final = 0x45E25238DF912C03
-"""Encodes the name and version 3, which is one string of JSON.
+"""The module id, which encodes the name and payload version 3: one string of JSON.
 
-Redis 8.8 writes a binary version 4, and still reads 3.
+Redis 8.8 writes a binary version 4, and still reads version 3.
 """
 RESTORED_BYTES_MAX: Final = 8 * TEXT_BYTES_MAX
 """Merges can grow a document beyond the limit for commands, and a backup must still be able to restore it."""

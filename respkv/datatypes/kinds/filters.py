@@ -54,7 +54,7 @@ class FilterKind(Kind[Filter, list[SavedLayer]]):
 
     def read_in_steps(self, number: int, reader: FileReader) -> Iterator[tuple[bytes, ...]] | None:
         layers = read_chunks(reader)
-        # Layers of the same shape have to be united, which `cells_of` does.
+        # Layers of the same shape have to be merged, which only `cells_of` does.
         return _cells_in(layers) if len({layer.shape for layer, _, _ in layers}) == len(layers) else None
 
     def cells_in_chunks(self, key: bytes, ask: Callable[..., Any]) -> Iterator[tuple[bytes, bytes]] | None:

@@ -64,7 +64,7 @@ class HashKind(Kind[Part, dict[bytes, bytes]]):
         return fields if len(fields) else None
 
     def encoding(self, part: Part) -> bytes:
-        # `count` includes the expired fields, which a walk has to pass.
+        # `count` includes the expired fields, which iterating would have to skip.
         if part.cells.count > LISTPACK_FIELDS_MAX or not have_short_names(part.cells, count_max=LISTPACK_FIELDS_MAX):
             return b"hashtable"
         if any(len(part.get(name) or b"") > LISTPACK_ELEMENT_BYTES_MAX for name in part.cells):

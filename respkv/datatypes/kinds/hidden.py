@@ -1,4 +1,4 @@
-"""The types of `elements.receipts` and of `types.deadlines`. Pure."""
+"""The hidden types for counter receipts (`elements.receipts`) and for field expiry (`types.deadlines`). Pure."""
 
 from __future__ import annotations
 

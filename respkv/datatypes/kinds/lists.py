@@ -1,4 +1,4 @@
-"""Lists. The name of a cell is the place of its element (see `types.lists`). Pure."""
+"""Lists. The name of a cell is the sort key (*place*) of its element (see `types.lists`). Pure."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from respkv.versions.records import LIST
 
 LISTPACK_BYTES_MAX: Final = 8192
 ELEMENT_OVERHEAD_BYTES: Final = 2
-"""What a short element of a listpack takes in addition to its text."""
+"""The overhead of a short element in a listpack."""
 _WRITTEN: Final = 1
 """The RDB type that respkv writes."""
 _PLAIN_NODE: Final = 1
-"""A node of a list that is a single long element, rather than a listpack."""
+"""Marks a quicklist node that holds a single long element, rather than a listpack."""
 
 
 class ListKind(Kind[List, list[bytes]]):

@@ -27,7 +27,7 @@ from respkv.resp.writer import bulks
 from respkv.versions.records import STREAM, VERSION_BYTES
 
 _VERSIONS: Final = {15: 1, 19: 2, 21: 3, 26: 4, 27: 5}
-"""The versions of `rdb.streams`, by the number of the type in Redis."""
+"""Maps each RDB type of streams to its format version in `rdb.streams`."""
 _WRITTEN: Final = b"\x13"
 """The RDB type that respkv writes (19). The oldest type, 15, lacks some of the counters."""
 _ENTRY_COST: Final = 4
@@ -81,7 +81,7 @@ class StreamKind(Kind[Stream, Stream]):
     def cells_of(self, value: Stream) -> Iterable[tuple[bytes, bytes]]:
         """Return the entries first, and the consumer groups last.
 
-        A group that arrived earlier would treat the following entries as late, and consumers would start too early.
+        If a group were written first, it would treat the entries as late, and consumers would start too early.
         """
         others = [name for names, _ in value.cells.walk(left=True, start=b"", end=FIRST_ID) for name in names]
         ordered = [name for name in others if not name.startswith(GROUP)] + value.group_names()

@@ -113,7 +113,7 @@ def dump_string(value: bytes) -> bytes:
 
 
 def bitmap_cells(size: int, chunks: Iterable[bytes]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield what `StringView.pieces` returns, for a string of this length that is given in chunks."""
+    """Yield the cells that `StringView.pieces` would return, for a string of `size` bytes that is given in chunks."""
     for offset, chunk in aligned(chunks, BITMAP_PIECE_BYTES):
         for at in range(0, len(chunk), BITMAP_PIECE_BYTES):
             bits = chunk[at : at + BITMAP_PIECE_BYTES]

@@ -39,7 +39,7 @@ class Kinds:
         self.visible: dict[int, Kind[Any, Any]] = {kind.code: kind for kind in kinds if isinstance(kind, Kind)}
         self.hidden: list[HiddenKind] = [kind for kind in kinds if isinstance(kind, HiddenKind)]
         self.order: list[int] = list(self.visible)
-        """The codes of the visible types."""
+        """The codes of the visible types, in order of precedence."""
         self.ordered: set[int] = {kind.code for kind in kinds if kind.is_ordered}
         self.counting: set[int] = {kind.code for kind in kinds if kind.numbers is not None}
         self.by_reader: dict[int | str, Kind[Any, Any]] = {
@@ -83,7 +83,7 @@ def new_part(kind: int) -> Part:
 
 
 def numbers_of(kind: int) -> Numbers:
-    """Return the numbers of a type that has totals."""
+    """Return the number encoding of a type that can be incremented."""
     numbers = KINDS.all[kind].numbers
     assert numbers is not None
     return numbers

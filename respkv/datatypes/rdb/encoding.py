@@ -28,13 +28,15 @@ from respkv.errors import ClientError, MalformedDumpError, RefusalError
 from respkv.resp.budget import PART_BYTES, Budget
 
 VERSION: Final = 9
-"""What Redis 5 and later versions read."""
+"""The RDB version that respkv writes. Redis 5 and later can read it."""
 VERSION_MAX: Final = 999
-"""The highest that fits into a file of Valkey. New versions only add types, so the type decides whether a value can be
-read."""
+"""The highest RDB version that respkv accepts: the largest that fits into the header of a Valkey file.
+
+New versions only add types, so the type decides whether a value can be read.
+"""
 FOOTER_BYTES: Final = 10
 UNPACKED_BYTES_MAX: Final = 512 << 20
-"""The most that the compressed strings of a payload may take in memory."""
+"""The limit on the total decompressed size of the strings in a payload."""
 UNPACKED_ELEMENTS_MAX: Final = UNPACKED_BYTES_MAX // PART_BYTES
 """How many more elements than bytes a payload may have. Only compression makes that possible."""
 STEP_BYTES: Final = 256 << 10
@@ -46,9 +48,9 @@ _INTEGER_BYTES: Final = {0: 1, 1: 2, 2: 4}
 _LZF: Final = 3
 _LZF_WINDOW_BYTES: Final = 8 << 10
 RELEASE_BYTES: Final = 2 << 20
-"""After this many bytes of a file, its pages may leave memory."""
+"""After reading this many bytes of a memory-mapped file, the reader releases its pages."""
 checksum: Final[Callable[..., int]] = anycrc.Model("CRC64-REDIS").calc
-"""Returns the checksum of some bytes. A second argument is the checksum of those before them."""
+"""Returns the CRC-64 of some bytes. An optional second argument is the checksum of the preceding bytes."""
 
 
 def sealed(body: bytes) -> bytes:
@@ -57,7 +59,7 @@ def sealed(body: bytes) -> bytes:
 
 
 def opened(payload: bytes) -> bytes:
-    """Check the footer, and return what stands before it."""
+    """Check the footer of a payload, and return the payload without it."""
     version = int.from_bytes(payload[-FOOTER_BYTES:-8], "little")
     if (
         len(payload) < FOOTER_BYTES
@@ -91,7 +93,7 @@ class Reader:
         self.unpacked_bytes = 0
         self._elements_left = len(data) + UNPACKED_ELEMENTS_MAX
         self.budget = Budget(UNPACKED_BYTES_MAX, _TOO_MUCH)
-        """For names that a stream saves once, and that are copied into each of its entries."""
+        """Limits the memory for names that a stream saves once, and that decoding copies into each entry."""
 
     def skip(self, size: int) -> None:
         self.position += size
@@ -124,7 +126,7 @@ class Reader:
         raise MalformedDumpError
 
     def _pass_short(self) -> int:
-        """Pass an uncompressed string below 16 KB, and return where its bytes begin. 0 means that nothing was passed.
+        """Skip an uncompressed string below 16 KB, and return the offset of its bytes. Returns 0 if it skipped nothing.
 
         Most of the time of reading a large collection is spent here, so this calls no other method.
         """
@@ -160,7 +162,7 @@ class Reader:
         return found
 
     def skip_string(self) -> None:
-        """Pass a string without copying or unpacking it."""
+        """Skip a string without copying or decompressing it."""
         if self._pass_short():
             return
         first = self.byte()
@@ -191,10 +193,10 @@ class Reader:
 
 
 class FileReader(Reader):
-    """Reads from a file that is mapped into memory. Its limits apply to each string, because the caller keeps few."""
+    """Reads from a memory-mapped file. The limits apply to each string, because the caller keeps only a few."""
 
     def __init__(self, data: bytes, position: int, release: Callable[[], object]) -> None:
-        """`release` is called regularly, to take the pages that were read out of memory."""
+        """`release` is called regularly, to drop the pages that were already read from memory."""
         super().__init__(data, position)
         self._release = release
         self._unchecked_until = min(position + RELEASE_BYTES, len(data))
@@ -220,13 +222,13 @@ class FileReader(Reader):
         return super()._decompressed()
 
     def chunks(self) -> tuple[int, Iterator[bytes]]:
-        """Pass a string. Returns its length, and its bytes in chunks, which are read when they are needed."""
+        """Skip a string, and return its length and a lazy iterator over its bytes in chunks."""
         start = self.fork()
         self.skip_string()
         return start.chunks_until(self.position)
 
     def chunks_until(self, end: int) -> tuple[int, Iterator[bytes]]:
-        """Return what `chunks` does, for a string that ends at a position. Reading the chunks moves this reader."""
+        """Like `chunks`, for a string that ends at the offset `end`. Reading the chunks advances this reader."""
         first = self._data[self.position]
         if first < 0xC0:
             size = self.length()
@@ -238,11 +240,11 @@ class FileReader(Reader):
         return size, self._decompressed_chunks(end=end, size=size)
 
     def _decompressed_chunks(self, *, end: int, size: int) -> Iterator[bytes]:
-        """Decompress LZF, for which the library needs the whole string in memory.
+        """Decompress LZF in chunks. The library cannot do this: it needs the whole string in memory.
 
-        A first byte below 32 announces that many literal bytes, plus one. Any other has in its upper three bits the
-        length of a repetition, less two, and in the others the upper bits of its distance, less one. If the three bits
-        are all set, the next byte is added to the length. The lower byte of the distance follows.
+        A control byte below 32 is followed by that many literal bytes, plus one. Any other is a back reference. Its
+        upper three bits are the length minus 2. If all three are set, the next byte is added to the length. Its lower
+        five bits, followed by one more byte, are the distance minus 1.
         """
         found = bytearray()
         while self.position < end:
@@ -266,7 +268,7 @@ class FileReader(Reader):
 
 
 def aligned(chunks: Iterable[bytes], unit_bytes: int) -> Iterator[tuple[int, bytes]]:
-    """Yield (offset, bytes) for the chunks of a string, divided anew so that each offset is a multiple of a unit."""
+    """Yield (offset, bytes) for a string's chunks, split again so that each offset is a multiple of `unit_bytes`."""
     offset, rest = 0, b""
     for chunk in chunks:
         rest += chunk

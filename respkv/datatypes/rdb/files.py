@@ -1,9 +1,9 @@
-"""Files of keys in Redis's own format (RDB), so that Redis and its tools can read a backup. Pure.
+"""Reads and writes Redis's snapshot files (RDB), so that Redis and its tools can read a backup. Pure.
 
-A file begins with `REDIS` and four digits for the version, or with `VALKEY` and three. Then each record begins with a
-byte that says what it is. For a key that is the type of its value, as in what DUMP returns, and the key and the value
-follow. An expiry stands before it. The file ends with the byte 255. Since version 5 a checksum of everything before
-follows, which is 0 if there is none.
+A file begins with `REDIS` and a four-digit version, or with `VALKEY` and a three-digit one. Each record then begins
+with an opcode byte. For a key, that byte is the type of its value, as in DUMP, and the key and the value follow. A
+key's expiry precedes it. The file ends with the byte 255. Since version 5, a checksum of all preceding bytes follows,
+which is 0 if none was computed.
 """
 
 from __future__ import annotations
@@ -31,17 +31,17 @@ from respkv.errors import ClientError, MalformedDumpError
 HEADER: Final = b"REDIS%04d" % encoding.VERSION
 _HEADERS: Final = re.compile(rb"REDIS(\d{4})|VALKEY(\d{3})")
 START_BYTES: Final = 128
-"""How much of a file `is_rdb` and `is_saved_by` need."""
+"""How many bytes from the start of a file `is_rdb` and `is_saved_by` need."""
 MARK_BYTES: Final = 40
 _MARK: Final = re.compile(rb"[0-9a-f]{%d}" % MARK_BYTES)
-"""It ends the reply to SYNC, and `redis-cli --rdb -` prints it behind the file."""
+"""The marker that ends the reply to SYNC. `redis-cli --rdb -` prints it after the file."""
 _WITH_CHECKSUM: Final = 5
 _CHECKSUM_BYTES: Final = 8
 _CHECKSUM_PIECE_BYTES: Final = 1 << 20
 
 _KEY_METADATA = 243
 _SLOT_IMPORT = 243
-"""What Valkey uses the same number for."""
+"""Valkey uses the opcode of Redis's key metadata for slot imports."""
 _SLOT = 244
 _LIBRARY = 245
 _MODULE_DATA = 247
@@ -68,23 +68,23 @@ _ALIAS: Final = b"respkv-alias"
 
 
 class Entry(NamedTuple):
-    """A key of a file."""
+    """A key in a file, with its value."""
 
     key: bytes
     expire_at_ms: int
     """0 if it never expires."""
     payload: bytes
-    """Its value, as DUMP returns it. respkv may be unable to hold it."""
+    """The value, as DUMP returns it. It may have a type that respkv does not support."""
     database: int
     is_bitmap: bool = False
-    """Whether the file says that respkv has held this string in pieces."""
+    """Whether the file marks this string as a bitmap, which respkv stores in pieces (see `types.unions`)."""
 
 
 class LongValue(NamedTuple):
-    """A value that stays in its file."""
+    """A large value that is not loaded, but read from its file on demand."""
 
     number: int
-    """That of its type."""
+    """The RDB type of the value."""
     start: encoding.FileReader
     size_bytes: int
 
@@ -92,7 +92,7 @@ class LongValue(NamedTuple):
         return self.start.fork()
 
     def payload(self) -> bytes:
-        """Return what DUMP would."""
+        """Read the whole value, and return it as a payload of DUMP."""
         return encoding.sealed(bytes((self.number,)) + self.reader().take(self.size_bytes))
 
 
@@ -117,7 +117,7 @@ class Index(NamedTuple):
 
     name: bytes
     words: tuple[bytes, ...]
-    """The arguments of FT.CREATE behind the name."""
+    """The arguments of FT.CREATE after the name."""
     database: int
     aliases: tuple[bytes, ...] = ()
 
@@ -138,9 +138,9 @@ _OF_SEARCH: Final = {
     ),
     "scdtype00": Omission(b"the dictionaries of FT.DICTADD", "respkv has no spell check"),
 }
-"""By the names under which the search module saves them."""
+"""The data of Redis's search module that cannot be restored, by the name under which the module saves it."""
 _NOTHING_SAVED: Final = re.compile(rb"\x02[\x01\x02](\x02\x00)?\x00")
-"""Whether the record stands before or after the keys, a count of 0 or no count, and the end."""
+"""Matches empty module data: a flag for before or after the keys, an optional count of 0, and the end tag."""
 
 
 def packed_entry(key: bytes, expire_at_ms: int, payload: bytes) -> bytes:
@@ -155,7 +155,7 @@ def packed_body(key: bytes, expire_at_ms: int, body: bytes) -> bytes:
 
 
 def packed_database(number: int) -> bytes:
-    """Return the record that stands before the keys of a database."""
+    """Return the record that precedes the keys of a database."""
     return bytes((_DATABASE,)) + encoding.length(number)
 
 
@@ -170,7 +170,7 @@ def packed_linearizable(database: int) -> bytes:
 
 
 def packed_bitmap_mark() -> bytes:
-    """Return the record that says that the next key is a string which respkv has held in pieces. Redis skips it."""
+    """Return the record that marks the next key as a bitmap (see `Entry.is_bitmap`). Redis skips it."""
     return bytes((_FACT,)) + encoding.string(_BITMAP) + encoding.string(b"1")
 
 
@@ -203,7 +203,7 @@ def packed_libraries(payload: bytes) -> bytes:
 
 
 def packed_file(records: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield a file with these records, piece by piece."""
+    """Yield a complete file with these records, in chunks."""
     checksum = 0
     for piece in chain([HEADER], records, [bytes((_END,))]):
         checksum = encoding.checksum(piece, checksum)
@@ -221,14 +221,14 @@ def dumped_library(source: bytes) -> bytes:
 
 
 class File:
-    """Reads a file. It may be a `mmap.mmap`, so that it need not fit into memory."""
+    """Reads an RDB file. The data may be a `mmap.mmap`, so that it need not fit into memory."""
 
     def __init__(
         self, data: bytes, *, whole_bytes_max: float = math.inf, release: Callable[[], object] = lambda: None
     ) -> None:
-        """Raises ClientError if these are not the bytes of a complete file.
+        """Raises ClientError if `data` is not a complete file.
 
-        A value above `whole_bytes_max` gives a `LongEntry`. `release` is that of `encoding.FileReader`.
+        A value larger than `whole_bytes_max` becomes a `LongEntry`. `release` is passed to `encoding.FileReader`.
         """
         header = _HEADERS.fullmatch(data[: len(HEADER)])
         if not header:
@@ -251,9 +251,9 @@ class File:
         """The databases that were linearizable, as far as the file has been read."""
 
     def records(self) -> Iterator[Record]:
-        """Yield the contents in their order, from the start.
+        """Yield the records in order, from the start of the file.
 
-        If the end of a record cannot be found, the rest of the file is the last omission.
+        If the end of a record cannot be found, the last item is an `Omission` for the rest of the file.
         """
         self.position = len(HEADER)
         try:
@@ -304,7 +304,7 @@ class File:
             self.position = reader.position
 
     def _value(self, number: int, skip: Layout, reader: encoding.FileReader) -> bytes | LongValue:
-        """Pass a value. Returns its payload, unless it is long."""
+        """Advance past a value. Returns its payload, or a `LongValue` if it is too large to load."""
         start, unpacked_before = reader.position, reader.unpacked_bytes
         skip(reader)
         size = reader.position - start
@@ -345,10 +345,7 @@ class File:
 
 
 def _checksum(data: bytes, end: int, release: Callable[[], object]) -> int:
-    """Return the checksum of a file without its end.
-
-    It is calculated in pieces, because the file may not fit into memory.
-    """
+    """Return the checksum of `data[:end]`. It is computed in chunks, because the file may not fit into memory."""
     checksum = 0
     for start in range(0, end, _CHECKSUM_PIECE_BYTES):
         checksum = encoding.checksum(data[start : min(start + _CHECKSUM_PIECE_BYTES, end)], checksum)

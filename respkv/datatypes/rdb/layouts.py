@@ -1,7 +1,7 @@
-"""Where each value in a file of Redis ends, also if respkv cannot hold it or its content is damaged. Pure.
+"""Finds where each value in an RDB file ends, even if respkv does not support it or its content is damaged. Pure.
 
-A file does not say how long a value is. So the next key can only be found by passing all parts of the value. A layout
-does that, and looks at nothing but lengths. It raises MalformedDumpError if they are damaged.
+A file does not store the length of a value. So the next key can only be found by skipping all parts of the value. A
+*layout* is a function that does this, and reads only lengths. It raises MalformedDumpError if they are damaged.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ Layout = Callable[[Reader], object]
 MODULE_VALUE: Final = 7
 _NAME_LETTERS: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 _SCORE_TEXT_BYTES_MAX: Final = 252
-"""Greater lengths stand for NaN and the infinities."""
+"""A higher length byte encodes NaN or an infinity, and no text follows it."""
 
 
 def module_name(module_id: int) -> str:
@@ -67,7 +67,7 @@ def _skip_tagged(reader: Reader, tag: int, layouts: Mapping[int, Layout]) -> Non
 
 
 def skip_module_data(reader: Reader) -> None:
-    """Pass what a module has saved. Each field begins with its type, and 0 ends them."""
+    """Skip the data that a module has saved. Each field begins with its type, and the type 0 ends the data."""
     while tag := reader.length():
         _skip_tagged(reader, tag, _MODULE_FIELDS)
 
@@ -87,7 +87,7 @@ def _skip_score_text(reader: Reader) -> None:
 
 
 def _stream(version: int) -> Layout:
-    """Return the layout that `streams` describes, up to the producers."""
+    """Return the layout of a stream (see `streams`), up to the producers of XADD IDMP."""
 
     def since(first: int, *layouts: Layout) -> Layout:
         return parts(*layouts) if version >= first else parts()
@@ -100,12 +100,12 @@ def _stream(version: int) -> Layout:
 
 
 _BEFORE_PRODUCERS: Final = {26: parts(_stream(4), NUMBER, NUMBER), 27: parts(_stream(5), NUMBER, NUMBER)}
-"""By the number of the type. The two numbers are the settings of XCFGSET."""
+"""The layout of a stream up to its producers, by RDB type. The last two numbers are the settings of XCFGSET."""
 _PRODUCERS: Final = parts(counted(STRING, counted(STRING, _ID)), NUMBER, NUMBER)
 
 
 def remembers_producers(number: int, reader: Reader) -> bool:
-    """Return whether the value that follows, with this number of a type, is a stream with producers of XADD IDMP."""
+    """Return whether the next value, whose RDB type is `number`, is a stream with producers of XADD IDMP."""
     skip = _BEFORE_PRODUCERS.get(number)
     if skip is None:
         return False
@@ -132,5 +132,5 @@ REDIS_VALUES: Final[Mapping[int, Layout]] = {
     **{number: parts(before, _PRODUCERS) for number, before in _BEFORE_PRODUCERS.items()},
     28: _skip_array,
 }
-"""By the number of the type. From 22 on, Redis and Valkey use the same numbers for different types."""
+"""The layout for each RDB type of Redis. From 22 on, Redis and Valkey use the same numbers for different types."""
 VALKEY_VALUES: Final[Mapping[int, Layout]] = {**_COMMON, 22: counted(STRING, STRING, _EIGHT_BYTES)}

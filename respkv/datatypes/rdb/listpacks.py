@@ -21,15 +21,15 @@ _END: Final = 0xFF
 _SMALL: Final = [b"%d" % number for number in range(128)]
 _LISTPACK_INTEGERS: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
 _ZIPLIST_INTEGERS: Final = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}
-"""The size of an integer, by the byte before it."""
+"""Maps the encoding byte of an integer to its size in bytes."""
 _LONG: Final = 254
-"""In ziplists and zipmaps, a length of 4 bytes follows this one."""
+"""In ziplists and zipmaps, this length byte means that the real length follows in 4 bytes."""
 
 
 def listpack_elements(data: bytes) -> Iterator[bytes]:
     """Yield the elements of a listpack.
 
-    The first bits of an element tell its form. After it stands its size again, so that lists can be read backwards.
+    An element's first bits give its encoding. Its size is repeated after it, so that lists can be read backwards.
     """
     position, end = 6, len(data) - 1
     _check_size(data)
@@ -80,7 +80,7 @@ def listpack(elements: Sequence[bytes | int]) -> bytes:
 
 @lru_cache(maxsize=1024)
 def _string_frame(size: int) -> tuple[bytes, bytes]:
-    """Return what stands before and behind a string of this length."""
+    """Return the bytes that precede and follow a string of this length in a listpack."""
     if size < 1 << 6:
         head = bytes((0x80 | size,))
     elif size < 1 << 12:
@@ -97,7 +97,7 @@ def _framed_integer(number: int) -> bytes:
 
 
 def _repeated_size(size: int) -> bytes:
-    """Return the size behind an element. It has 7 bits in each byte, and all but the first have the highest bit."""
+    """Encode the size that follows an element: 7 bits per byte, with the highest bit set in all bytes but the first."""
     last = _size_bytes(size) - 1
     return bytes([size >> 7 * (last - place) & 0x7F | (0x80 if place else 0) for place in range(last + 1)])
 
@@ -123,7 +123,7 @@ def _size_bytes(size: int) -> int:
 
 
 def ziplist_elements(data: bytes) -> Iterator[bytes]:
-    """Yield the elements of a ziplist. Before each stands the size of the previous one."""
+    """Yield the elements of a ziplist. Each is preceded by the size of the previous one."""
     position, end = 10, len(data) - 1
     _check_size(data)
     while position < end:
@@ -152,7 +152,7 @@ def ziplist_elements(data: bytes) -> Iterator[bytes]:
 def zipmap_elements(data: bytes) -> Iterator[bytes]:
     """Yield the names and values of a zipmap.
 
-    After the length of a value stands the number of unused bytes behind it.
+    The length of a value is followed by the number of unused bytes after that value.
     """
     position, is_value = 1, False
     while position < len(data) - 1:

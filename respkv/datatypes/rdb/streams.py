@@ -1,17 +1,20 @@
-"""Streams in the format in which Redis saves them (see `encoding`). Pure.
+"""Converts streams to and from the format in which Redis saves them (see `encoding`). Pure.
 
-    number of nodes; for each of them the ID of its first entry, and a listpack
-    number of entries, last ID; since Redis 7 also first ID, greatest deleted ID, number of entries that were ever added
-    number of groups; for each of them its name and position, its pending entries, and its consumers with the IDs that
-        each of them has; since Redis 8.8 also the IDs that XNACK has released
-    since Redis 8.6 what XADD IDMP remembers of its producers. respkv has no such option, so it does not read that
+A saved stream consists of, in this order:
 
-A listpack begins with how many entries it has, how many were deleted, and common names of fields. Then the entries
-follow, each with its difference from the first ID. An entry either has names of its own or only values. Behind it
-stands how many elements it takes.
+- The number of nodes. For each node: the ID of its first entry, and a listpack.
+- The number of entries and the last ID. Since Redis 7 also the first ID, the greatest deleted ID, and the number of
+  entries that were ever added.
+- The number of groups. For each group: its name and position, its pending entries, and its consumers, each with its
+  pending IDs. Since Redis 8.8 also the IDs that XNACK has released.
+- Since Redis 8.6, the producers that XADD IDMP remembers. respkv has no such option, so it does not read them.
 
-The format has no place for late entries (see `groups`). They are written as pending entries of the consumer
-`respkv:late`. So Redis can claim them, and respkv delivers them again.
+A listpack begins with the number of its entries, the number of deleted ones, and the field names that entries share.
+The entries follow, each with its difference from the first ID. An entry has either its own field names or only values,
+and ends with the number of listpack elements that it takes.
+
+The format cannot represent late entries (see `types.consumer_groups`). They are written as pending entries of the
+consumer `respkv:late`. So Redis can claim them, and respkv delivers them again.
 """
 
 from __future__ import annotations
@@ -39,7 +42,7 @@ from respkv.resp.writer import bulks
 NODE_ENTRIES: Final = 100
 """How many entries Redis keeps in one node of a stream."""
 HELD_IDS_MAX = 1 << 19
-"""How many IDs are held while pending entries are sorted by consumer: 8 MB. More take further passes."""
+"""How many IDs are buffered while pending entries are grouped by consumer: 8 MB. More IDs take further passes."""
 _PENDING_PER_STEP: Final = 4096
 _MEMBERS_PER_STEP: Final = 200
 _DELETED, _HAS_COMMON_NAMES = 1, 2
@@ -49,13 +52,13 @@ _WITH_RELEASED: Final = 5
 _NOBODY: Final = b""
 """The consumer of entries that XNACK has released. XPENDING of Redis shows this name for them, too."""
 _LATE: Final = Consumer(b"respkv:late", 0, 0)
-"""The consumer of late entries. No real one was last seen at the time 0."""
+"""The made-up consumer of late entries. Its `seen_ms` of 0 distinguishes it from a real one with this name."""
 _MODULUS: Final = 1 << 64
-"""Added to negative numbers: if it is not known how many entries a group has read, Redis writes -1."""
+"""Converts negative numbers to unsigned 64 bits. Redis writes -1 if a group's read count is unknown."""
 
 
 class GroupStart(NamedTuple):
-    """The name of a group, and where it goes on."""
+    """The name of a group, and the position from which it continues."""
 
     group: bytes
     last_id: bytes
@@ -63,7 +66,7 @@ class GroupStart(NamedTuple):
 
 
 def packed_stream(stream: Stream, known: CausalContext) -> Iterator[bytes]:
-    """Yield a stream piece by piece, in the second version of the format, which Redis 7.0 and later versions read."""
+    """Yield a serialized stream in chunks. It has format version 2, which Redis 7.0 and later can read."""
     count, state = stream.length(), stream.state()
     yield length(-(-count // NODE_ENTRIES))
     first_id, start = NO_ID, FIRST_ID
@@ -96,7 +99,7 @@ def _pack_node(entries: list[tuple[bytes, bytes]]) -> bytes:
 
 
 def _signed(difference: int) -> int:
-    """Return a difference as Redis calculates it, with 64 bits."""
+    """Wrap a difference to a signed 64-bit integer, as Redis does."""
     return difference if 0 <= difference <= INTEGER_MAX else (difference + _MODULUS // 2) % _MODULUS - _MODULUS // 2
 
 
@@ -120,7 +123,7 @@ def _in_steps(pending: Iterator[Pending]) -> Iterator[list[Pending]]:
 
 
 def _batches_of(consumers: list[Consumer], counts: Counter[bytes]) -> Iterator[list[Consumer]]:
-    """Divide consumers so that those of a batch, apart from its first one, have at most `HELD_IDS_MAX` entries."""
+    """Split consumers into batches of at most `HELD_IDS_MAX` pending entries, not counting each first consumer's."""
     start = held_count = 0
     for index in range(1, len(consumers)):
         held_count += counts[consumers[index].name]
@@ -132,7 +135,7 @@ def _batches_of(consumers: list[Consumer], counts: Counter[bytes]) -> Iterator[l
 
 
 def _pack_consumers(batch: list[Consumer], counts: Counter[bytes], pending: Iterable[Pending]) -> Iterator[bytes]:
-    """Yield consumers with their IDs, in one pass over all pending entries. The IDs of the first one are not held."""
+    """Yield consumers with their IDs, in one pass over the pending entries. Only the first one is not buffered."""
     packed = {
         each.name: bytearray(string(each.name) + _pack_time(each.seen_ms) + length(counts[each.name])) for each in batch
     }
@@ -157,7 +160,7 @@ def _detached() -> Stream:
 
 
 def read_stream(reader: Reader, version: int) -> Stream:
-    """Return a stream, to copy it into another one."""
+    """Decode a stream that belongs to no key, for the caller to copy into a key."""
     stream = _detached()
     for _ in range(reader.length()):
         for entry_id, fields in _entries_in(reader.string(), reader.elements(listpack_elements), reader.budget):
@@ -211,7 +214,7 @@ def _entries_in(first_id: bytes, words: list[bytes], budget: Budget) -> Iterator
 
 
 def _end_of_words(words: list[bytes], start: int, count: int) -> int:
-    """Return where some words end. A further one must follow. The count comes from the payload, so it may be wrong."""
+    """Return the index after `count` words from `start`, checking that another word follows. `count` is untrusted."""
     if count < 0 or start + count >= len(words):
         raise MalformedDumpError
     return start + count
@@ -332,7 +335,7 @@ def without_entries(cells: Iterable[tuple[bytes, ...]]) -> tuple[Stream, StreamS
             late.append(name)
         else:
             stream.put(name, value)
-    # A mark without its entry would not be dumped.
+    # Write late marks as pending entries now, because a dump leaves out a mark whose entry is missing.
     for group in groups_of(stream):
         for entry_id in group.marked_among(late):
             group.put_consumer(_LATE)
@@ -344,7 +347,7 @@ def without_entries(cells: Iterable[tuple[bytes, ...]]) -> tuple[Stream, StreamS
 
 
 def as_late(entry_id: bytes) -> Pending:
-    """Return the pending entry that stands for a late one."""
+    """Return the pending entry that represents a late entry in a payload."""
     return Pending(entry_id, _LATE.name, 0, 0)
 
 
@@ -364,9 +367,9 @@ def cells_of_group(name: bytes, members: Iterator[Consumer | Pending]) -> Iterat
 
 
 def last_cells(state: StreamState, starts: list[GroupStart], *, entries_count: int) -> Iterable[tuple[bytes, bytes]]:
-    """Return the cells of the state, and then those that create the groups. They have to follow all others."""
+    """Return the cell with the stream's state, then the cells that create the groups. They must be written last."""
     stream = _detached()
-    # A group cannot have read more entries than were added, and this stream has none.
+    # `Group.start` caps the read count at the number of added entries. This stream has none, so count them as removed.
     stream.set_state(state._replace(removed_count=state.removed_count + entries_count))
     for start in starts:
         Group(stream, start.group).start(start.last_id, start.read_count)

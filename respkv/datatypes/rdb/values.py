@@ -13,7 +13,7 @@ class ExpiringFields(dict[bytes, bytes]):
     def __init__(self, values: dict[bytes, bytes], expiries: dict[bytes, int]) -> None:
         super().__init__(values)
         self.expiries = expiries
-        """In unix ms."""
+        """The expiry of each field that has one, in unix ms."""
 
     def left_at(self, now_ms: int) -> dict[bytes, bytes]:
         """Return the fields that have not expired."""
@@ -26,12 +26,12 @@ def with_expiries(values: dict[bytes, bytes], expiries: dict[bytes, int]) -> dic
 
 
 def counted_head(number: int, count: int) -> bytes:
-    """Return the number of a type, and a count."""
+    """Return the start of a payload: the RDB type `number`, and a count."""
     return bytes((number,)) + length(count)
 
 
 def counted_payload(number: int, elements: list[bytes]) -> bytes:
-    """Return the number of a type, a count, and this many elements, which are packed already."""
+    """Return a payload without its footer: the RDB type `number`, a count, and the already packed elements."""
     return counted_head(number, len(elements)) + b"".join(elements)
 
 
@@ -40,7 +40,7 @@ def read_strings(reader: Reader) -> list[bytes]:
 
 
 def named(pairs: list[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
-    """Return names and their values. No name may come twice."""
+    """Return a dict of (name, value) pairs. Raises MalformedDumpError if a name is repeated."""
     elements = dict(pairs)
     if len(elements) != len(pairs):
         raise MalformedDumpError
@@ -48,5 +48,5 @@ def named(pairs: list[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
 
 
 def paired(words: list[bytes]) -> dict[bytes, bytes]:
-    """Return what `named` does, given each name before its value."""
+    """Like `named`, for a flat list of alternating names and values."""
     return named(list(zip(words[::2], words[1::2], strict=True)))

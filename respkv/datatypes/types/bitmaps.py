@@ -1,4 +1,4 @@
-"""Strings as rows of bits, as SETBIT, BITCOUNT, BITOP and BITFIELD see them.
+"""Strings as bit arrays, for SETBIT, BITCOUNT, BITOP and BITFIELD.
 
 Bit 0 is the highest bit of the first byte. Everything is arithmetic on long integers, because a loop over the bytes
 would take a hundred times as long.
@@ -25,7 +25,7 @@ _INVERTED: Final = bytes(range(255, -1, -1))
 
 
 def bits_between(value: bytes | bytearray, first: int, last: int) -> int:
-    """Return the bits from `first` to `last` as a number. Those behind the end are 0."""
+    """Return the bits from `first` to `last` as a number. Bits past the end of the value are 0."""
     start, end = first >> 3, (last >> 3) + 1
     number = int.from_bytes(value[start:end], "big")
     if end > len(value):
@@ -44,7 +44,7 @@ def find_bit(value: bytes, bit: int, first: int, last: int) -> int:
 
 
 def set_bits(buffer: bytearray, offset: int, size: int, number: int) -> None:
-    """Write the last `size` bits of a number at a position inside the buffer."""
+    """Write the lowest `size` bits of a number at a bit offset inside the buffer."""
     start, end = offset >> 3, (offset + size + 7) >> 3
     shift = 8 * end - offset - size
     mask = ((1 << size) - 1) << shift
@@ -94,7 +94,7 @@ class IntegerType:
         self._greatest = (1 << size - is_signed) - 1
 
     def read(self, value: bytes | bytearray, offset: int) -> int:
-        """Return the number that begins at a bit."""
+        """Return the number that begins at a bit offset."""
         return self._wrapped(bits_between(value, offset, offset + self.size - 1))
 
     def fitted(self, number: int, overflow: bytes) -> int | None:

@@ -1,23 +1,24 @@
 """Consumer groups of a stream. Pure.
 
-They are cells of the stream like its entries, so they are merged, stored and repaired in the same way. The name of such
-a cell is `STATE`, a letter, and what the table shows. In all but the first kind, the length of the group's name comes
-before it.
+Groups are cells of the stream like its entries, so they are merged, stored and repaired in the same way. The name of
+such a cell is `STATE`, a letter, and the fields below. Except for `g`, the group's name is preceded by its length.
 
-    g group             the last ID that was delivered, how many entries were, and which writes the leader had seen then
-    c group, consumer   when it last asked for entries, and when it last got one
-    p group, ID         a pending entry: when it was delivered, how often, and to whom
-    l group, ID         an entry that has arrived late, and has to be delivered
+    g group             the last delivered ID, the number of delivered entries, and the leader's causal context then
+    c group, consumer   when the consumer last asked for entries, and when it last got one
+    p group, ID         a pending entry: when it was delivered, how often, and to which consumer
+    l group, ID         a *mark* for an entry that has arrived late, and still has to be delivered
 
-Rule 1: A group gets every entry. Entries of another region, or of the other side of a network cut, may have lower IDs
-than the last one that was delivered. An entry is late if the leader had not seen the write of it at that delivery. Late
-entries are delivered first.
-Rule 2: A search for late entries begins at the lowest ID that has arrived since the last search. An open stream and its
-root in the tables remember that ID. Without it, as on a new leader, the search covers all sections with unseen stamps.
+Rule 1: A group gets every entry. Entries from another region, or from the other side of a network partition, may have
+lower IDs than the last delivered one. Such an entry is *late* if the leader had not seen its write at that delivery.
+Late entries are delivered first.
+Rule 2: A search for late entries begins at the lowest ID that has arrived since the last search. An open stream
+remembers that ID, and so does its root row on disk. Without it, as on a new leader, the search covers all sections with
+unseen stamps.
 Rule 3: A short search that finds nothing writes nothing. Otherwise the blocked consumers of two regions would wake each
 other for ever.
-Rule 4: A group has not read more entries than were added, or its lag would be negative. XSETID, a wrong ENTRIESREAD
-and removals on both sides of a cut can leave a higher count. Then all entries up to its last ID count as read.
+Rule 4: A group's read count must not exceed the number of added entries, or its lag would be negative. XSETID, a wrong
+ENTRIESREAD, and removals on both sides of a network partition can leave a higher count. Then all entries up to the
+group's last ID count as read.
 """
 
 from __future__ import annotations
@@ -36,12 +37,14 @@ from respkv.versions.records import ACTOR_AT, INTERVAL_BYTES, VERSION_BYTES
 CONSUMER: Final = b"c"
 PENDING: Final = b"p"
 UNKNOWN: Final = -1
-"""Stands for an unknown number of delivered entries, as after XGROUP SETID, and for the time of a consumer that has
-never got an entry."""
+"""Marks an unknown count of delivered entries, as after XGROUP SETID.
+
+It is also the `active_ms` of a consumer that has never received an entry.
+"""
 SEARCHED_MAX: Final = 50_000
-"""How many entries before the last delivered one may be late. Looking at them takes about 20 milliseconds."""
+"""How many entries before the last delivered one are searched for late ones. That takes about 20 milliseconds."""
 SHORT_SEARCH_MAX: Final = 256
-"""Up to this many entries, it is cheap to search again."""
+"""A search through up to this many entries is cheap enough to repeat."""
 DELIVERIES_MAX: Final = 2**63 - 1
 _LENGTH: Final = struct.Struct(">I")
 _POSITION: Final = struct.Struct(">16sq")
@@ -49,7 +52,7 @@ _TIMES: Final = struct.Struct(">qq")
 
 
 class Position:
-    """How far a group has come, and which writes the leader had seen then."""
+    """A group's last delivered ID and read count, with the leader's causal context at that delivery."""
 
     __slots__ = ("last_id", "read_count", "seen")
 
@@ -77,7 +80,7 @@ class Pending(NamedTuple):
 
 
 class Group:
-    """A consumer group. It may not exist."""
+    """A view of one consumer group in a stream. The group need not exist."""
 
     __slots__ = ("_prefix", "name", "stream")
 
@@ -93,9 +96,9 @@ class Group:
         return GROUP + self.name in self.stream.cells
 
     def _cells(self, letter: bytes, first: bytes = b"", last: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Yield (name, value) of the cells of one kind.
+        """Yield (name, value) for this group's cells of one kind.
 
-        For those with an ID, `first` and `last` may limit the range.
+        For the kinds whose names end with an entry ID, `first` and `last` may limit the range.
         """
         prefix = self._name(letter)
         for names, _ in self.stream.cells.walk(left=True, start=prefix + first, end=FIRST_ID):
@@ -114,7 +117,7 @@ class Group:
     # --- positions
 
     def position(self) -> Position:
-        """Return how far the group has come. Late entries are not counted."""
+        """Return the group's furthest position. Late entries are not counted."""
         positions = self._positions()
         last = positions[-1]
         return last if len(positions) == 1 else Position(last.last_id, UNKNOWN, last.seen)
@@ -125,14 +128,14 @@ class Group:
         return self._checked(position.read_count, position.last_id)
 
     def _checked(self, read_count: int, last_id: bytes) -> int:
-        """Apply rule 4."""
+        """Correct a read count that exceeds the number of entries ever added, so that the lag is not negative."""
         added_count, cells = self.stream.added_count(), self.stream.cells
         if read_count <= added_count:
             return read_count
         return added_count - (len(cells) - cells.rank(max(last_id + b"\0", FIRST_ID)))
 
     def _positions(self) -> list[Position]:
-        """Return the position, or one for each side of a cut, the furthest one last."""
+        """Return the group's position, or one for each side of a network partition. The furthest is last."""
         cell = self.stream.cells.get(GROUP + self.name)
         if isinstance(cell, bytes):
             return [_unpack_position(cell[VERSION_BYTES:])]
@@ -140,27 +143,27 @@ class Group:
         return [_unpack_position(value) for value in sorted([value[VERSION_BYTES:] for value in values])]
 
     def start(self, last_id: bytes, read_count: int) -> None:
-        """Begin to read after an ID. The group is created if it does not exist.
+        """Set the group to read the entries after `last_id`. The group is created if it does not exist.
 
-        As in Redis 8.2.2 and later, a count above the number of added entries is lowered to it.
+        As in Redis 8.2.2 and later, a `read_count` above the number of added entries is lowered to that number.
         """
         for name, _ in list(self._cells(LATE)):
             self.stream.remove(name)
         self._move(last_id, min(read_count, self.stream.added_count()))
 
     def skip_to(self, last_id: bytes) -> None:
-        """Go on after an ID if the group has not come so far yet."""
+        """Advance the group to `last_id`, unless it is already there or further."""
         position = self.position()
         if last_id > position.last_id:
             self._move(last_id, position.read_count)
 
     def _move(self, last_id: bytes, read_count: int) -> None:
-        """Store the group's position with the writes seen so far, so that none of those counts as late afterwards."""
+        """Store the group's position with the current causal context, so that no write seen so far counts as late."""
         self.stream.put(GROUP + self.name, _POSITION.pack(last_id, read_count) + self.stream.seen())
         self.stream.note_searched(GROUP + self.name, last_id)
 
     def note_late(self) -> None:
-        """Find and mark late entries (rule 1).
+        """Find and mark late entries: those that arrived after the group had passed their IDs (rule 1).
 
         The search is skipped unless this copy has writes that the leader had not seen at the group's last delivery.
         """
@@ -200,12 +203,12 @@ class Group:
         self.stream.put(self._name(LATE, entry_id), b"")
 
     def late_ids(self, known: CausalContext) -> list[bytes]:
-        """Return all late entries, and change nothing. `known` is what this copy of the stream has seen."""
+        """Return the IDs of all late entries, without writing. `known` is the causal context of this copy."""
         noted = {name[-ID_BYTES:] for name, _ in self._cells(LATE) if name[-ID_BYTES:] in self.stream.cells}
         return sorted(noted.union(self._missed_ids(known) if self._may_have_missed(known) else ()))
 
     def marked_among(self, names: list[bytes]) -> list[bytes]:
-        """Return the IDs that some names of cells mark as late for this group, except for pending ones."""
+        """Return the IDs that the cells in `names` mark as late for this group, except for pending ones."""
         ids = [name[-ID_BYTES:] for name in names if name[:-ID_BYTES] == self._name(LATE)]
         return [entry_id for entry_id in ids if not self.is_pending(entry_id)]
 
@@ -233,7 +236,7 @@ class Group:
         return False
 
     def deliver(self, consumer: bytes, *, count: int, now_ms: int, is_pending: bool) -> list[tuple[bytes, bytes]]:
-        """Return (ID, fields) of entries that the group has not got yet, and note that they were delivered."""
+        """Return (ID, fields) of entries that the group has not received yet, and record their delivery."""
         self.note_late()
         position, has_marks = self.position(), self._has_marks()
         last_id, read_count = position.last_id, position.read_count
@@ -255,7 +258,7 @@ class Group:
         return found
 
     def _take_late(self, count: int) -> list[tuple[bytes, bytes]]:
-        """Return late entries, and remove their marks.
+        """Return (ID, fields) of up to `count` late entries (0 means all), and remove their marks.
 
         A mark whose entry was deleted does not count. Otherwise a read could be empty although entries are left.
         """
@@ -271,7 +274,7 @@ class Group:
         return found
 
     def _first_id(self) -> bytes:
-        """Return the ID of the first entry of the stream, or a very late one if it is empty."""
+        """Return the ID of the stream's first entry, or `LAST_ID` if the stream is empty."""
         first = self.stream.entries(FIRST_ID, LAST_ID, count=1)
         return first[0][0] if first else LAST_ID
 
@@ -332,7 +335,7 @@ class Group:
             yield _unpack_pending(name[-ID_BYTES:], value)
 
     def pending_of(self, consumer: bytes, first: bytes = NO_ID, last: bytes = LAST_ID) -> Iterator[Pending]:
-        """Yield the pending entries of one consumer in a range of IDs. Those of others are passed without unpacking."""
+        """Yield one consumer's pending entries in a range of IDs. Other consumers' entries are skipped undecoded."""
         prefix = self._name(PENDING)
         for names, cells in self.stream.cells.walk(left=True, start=prefix + first, end=prefix + last + b"\0"):
             for name in names:
@@ -352,18 +355,18 @@ class Group:
         return stop - start
 
     def may_have_pending(self, consumer: bytes) -> bool:
-        """Return whether to search the pending entries for those of a consumer.
+        """Return whether it is worth searching the pending entries for those of `consumer`.
 
-        A long list is not searched for an unknown consumer. Each delivery writes its consumer, so such an entry exists
-        only if XGROUP DELCONSUMER has missed it during a fault. XAUTOCLAIM still finds it.
+        A long list is not searched for an unknown consumer. Each delivery also writes its consumer, so such an entry
+        exists only if XGROUP DELCONSUMER has missed it during a fault. XAUTOCLAIM still finds it.
         """
         return self.consumer(consumer) is not None or self.pending_count() <= SHORT_SEARCH_MAX
 
     def end_of_pending_run(self, start: bytes, end: bytes) -> bytes:
-        """Return the ID of the first entry from `start` to before `end` that is not pending, or else `end`.
+        """Return the ID of the first entry in [start, end) that is not pending, or `end` if all are.
 
-        It compares the numbers of entries and of pending ones, which reads only a few sections. So each pending entry
-        that the stream has lost can make it pass over one that is not pending.
+        This compares counts of entries and of pending entries, so it reads only a few sections. As a result, each
+        pending entry that was deleted from the stream can make it skip one entry that is not pending.
         """
         cells, prefix = self.stream.cells, self._name(PENDING)
         ranks, first_pending = range(cells.rank(start), cells.rank(end)), cells.rank(prefix + start)
@@ -398,7 +401,7 @@ class Group:
         stream, state = self.stream, self.stream.state()
         if not all(position.seen.is_within(stream.context) for position in self._positions()):
             return True
-        # A later delivery by this leader has replaced what the other one had seen.
+        # The check above is not enough: a later delivery by this leader replaces the other leader's causal context.
         is_trimmed = state.removed_count > 0 and entry_id < self._first_id()
         return entry_id > state.deleted_id and not is_trimmed
 
@@ -412,9 +415,9 @@ def groups_of(stream: Stream) -> list[Group]:
 
 
 def keep_late_entries(original: Stream, known: CausalContext, *, copy: Stream) -> None:
-    """Note the late entries of a stream in a copy of it.
+    """Mark the late entries of `original` in `copy`.
 
-    There they have new versions, which do not show that they are late.
+    The copied entries have new versions, which no longer show that they are late.
     """
     for group in groups_of(original):
         if late_ids := group.late_ids(known):

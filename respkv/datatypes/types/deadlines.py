@@ -1,22 +1,23 @@
-"""When the fields of a hash expire (format 6). Pure.
+"""Expiry of single hash fields, as set by HEXPIRE (format 6). Pure.
 
-Deadlines are the cells of a hidden type, `DEADLINES`. They are merged, repaired and stored like all other cells.
+A field's expiry is called a *deadline*. Deadlines are the cells of a hidden type, `DEADLINES`. They are merged,
+repaired and stored like all other cells.
 
-    name    the field
-    value   the stamp at which it was set, its time in unix ms (8 bytes each; FOREVER after HPERSIST), and the version
-            of the field's value at that moment (zeros if it had only increments). A bound, which HEXPIRE has written
-            with GT or LT, ends with a further byte (format 7)
+- Name: the field.
+- Value: the stamp at which the deadline was set, its time in unix ms (8 bytes each; FOREVER after HPERSIST), and the
+  version that the field's value had then (zeros if it had only increments). A deadline that HEXPIRE has written with GT
+  or LT is a *bound*, and has one more byte (format 7).
 
-Rule 1: A deadline belongs to the value that its leader has seen. So it spares what another leader writes with HSET, and
-covers the increments that others add to this value.
-Rule 2: A deadline is void if a leader that did not know of it has incremented the field after its time. A leader that
-knows of it, and whose stamps are ahead of its clock, writes it again with the increment.
-Rule 3: The deadlines that are left count in the order in which they were set. Each replaces the one before, but a bound
-only if its condition holds. The one that stays is in force, and the others are stale.
-Rule 4: The identity of the key tells when its first deadline is due, and when its last field expires (see
-`versions.records`). Both follow from the cells alone, so equal copies have equal identities at any time.
-Rule 5: A deadline is early if it has reached a copy before its value. Removing the field or the key spares that value,
-so it spares the deadline as well. Otherwise the field would never expire.
+Rule 1: A deadline belongs to the value that its leader has seen. So it does not apply to another leader's concurrent
+HSET, but does apply to the increments that other leaders add to that value.
+Rule 2: A deadline is *void* if a leader that had not seen it has incremented the field after its time. If a leader has
+seen the deadline, and its stamps are ahead of its clock, it rewrites the deadline with the increment.
+Rule 3: The remaining deadlines apply in the order in which they were set. Each replaces the previous one, but a bound
+does so only if its condition holds. The winner is *in force*, and the others are *stale*.
+Rule 4: The header of the key's record (its identity) says when its first deadline is due, and when its last field
+expires (see `versions.records`). Both depend only on the cells, so equal copies have equal identities at any time.
+Rule 5: A deadline is *early* if it has reached a copy before its value. That value survives a removal of the field or
+the key, so the deadline must survive it too. Otherwise the field would never expire.
 """
 
 from __future__ import annotations
@@ -34,21 +35,21 @@ from respkv.versions.clock import milliseconds
 from respkv.versions.records import FOREVER, VERSION_BYTES, stamp_at
 
 DEADLINES: Final = ord("t")
-"""The hidden type."""
+"""The code of the hidden type."""
 DEADLINE_MS_MAX: Final = (1 << 46) - 1
-"""As in Redis. It is in the year 4199."""
+"""The latest allowed deadline, as in Redis. It is in the year 4199."""
 SET_AT: Final = 16
 TIME_AT: Final = 24
 BASE_AT: Final = 32
 ENTRY_BYTES: Final = 48
-"""Where the parts of a deadline begin in its entry, behind the version, and where it ends unless it is a bound."""
+"""The offsets of a deadline's fields in its entry, after the version, and the entry's length unless it is a bound."""
 SEARCHED_MAX: Final = 1000
 STALE_MAX: Final = 10_000
-"""A deletion looks for early deadlines among all if there are few, and otherwise among this many stale ones."""
+"""A deletion checks all deadlines for early ones up to `SEARCHED_MAX`, and beyond that only `STALE_MAX` stale ones."""
 
 
 def in_force(field: Cell | None, cell: Cell | None) -> bytes:
-    """Return the entry that decides when a field expires, or nothing. `cell` has its deadlines."""
+    """Return the deadline that decides when a field expires, or empty bytes. `cell` holds the field's deadlines."""
     if field is None or cell is None:
         return b""
     if isinstance(field, bytes) and isinstance(cell, bytes):
@@ -76,7 +77,7 @@ def _replaces(entry: bytes, earlier: bytes) -> bool:
 
 
 def due_ms(cell: Cell) -> int:
-    """Return when stale deadlines may be removed. Until then, the value that they belong to may be on its way."""
+    """Return when a cell's stale deadlines may be removed. Until then, their value may still be in flight."""
     times: list[int] = []
     for entry in entries_of(cell)[0]:
         at_ms = stamp_at(entry, TIME_AT)
@@ -95,7 +96,7 @@ def is_time(at_ms: int) -> bool:
 
 
 class Hash(Part):
-    """All fields of a hash, also those that have expired. Commands see them through `fields.Fields`."""
+    """All fields of a hash, including expired ones. Commands see them through `fields.Fields`."""
 
     __slots__ = ("deadlines",)
 
@@ -135,17 +136,17 @@ class Times(Ranking):
 
 
 class ExpiryOrder:
-    """The fields with a deadline, in the order of time."""
+    """The fields that have a deadline, sorted by time."""
 
     __slots__ = ("expiring", "stale")
 
     def __init__(self) -> None:
         self.expiring = Times([])
         self.stale = Times([])
-        """Those without a deadline in force, by `due_ms`."""
+        """The fields that have only stale deadlines, sorted by `due_ms`."""
 
     def change(self, name: bytes, field: Cell | None, cell: Cell | None, *, adds: bool) -> None:
-        """Add or remove a field, given its cell and that of its deadlines."""
+        """Add a field to the order or remove it. `field` is its cell in the hash, and `cell` holds its deadlines."""
         if cell is None:
             return
         entry = in_force(field, cell)
@@ -160,7 +161,7 @@ class ExpiryOrder:
 
 
 class Deadlines(Part):
-    """The hidden part with the deadlines. Their order is only kept once it was needed."""
+    """The hidden part with the deadlines. Their `ExpiryOrder` is built on first use."""
 
     __slots__ = ("_fields", "_is_detached", "_order")
 
@@ -182,7 +183,7 @@ class Deadlines(Part):
             fields.use_deadlines(self)
 
     def note_detached(self, fields: Cells) -> None:
-        """Note that these fields have other deadlines now, or none."""
+        """Record that the hash with these `fields` no longer uses this part."""
         if fields is self._fields:
             self._is_detached = True
 
@@ -233,15 +234,18 @@ class Deadlines(Part):
         super().forget_orders()
         self._order = None
 
-    # --- what is asked of it
+    # --- queries
 
     def entry_of(self, name: bytes) -> bytes:
-        """Return the entry in force for a field, or nothing."""
+        """Return the deadline in force for a field, or empty bytes."""
         cell = self.cells.get(name)
         return b"" if cell is None else in_force(self._field(name), cell)
 
     def early_entries(self, name: bytes, seen: CausalContext) -> list[bytes]:
-        """Return the early deadlines of a field. A deadline set on increments alone is early if the field is absent."""
+        """Return a field's early deadlines: those that have arrived before their value.
+
+        A deadline that was set on increments alone is early if the field is absent.
+        """
         found: list[bytes] = []
         for entry in entries_of(self.cells.get(name))[0]:
             base = entry[BASE_AT:ENTRY_BYTES]
@@ -285,7 +289,7 @@ class Deadlines(Part):
         return self.order().expiring.count_until(now_ms)
 
     def expired(self, now_ms: int, count_max: int) -> list[bytes]:
-        """Return the fields that have expired first."""
+        """Return up to `count_max` expired fields, the earliest first."""
         return self.order().expiring.names_until(now_ms, count_max)
 
     def stale(self, now_ms: int, count_max: int) -> list[bytes]:
@@ -303,7 +307,7 @@ def has_deadlines(parts: Parts) -> bool:
 
 
 def changing_deadlines(parts: Parts) -> Deadlines:
-    """Return the deadlines, to write them as a part of the present change."""
+    """Return the part with the deadlines, for writing in the current change."""
     part = parts.changing(DEADLINES)
     assert isinstance(part, Deadlines)
     return part

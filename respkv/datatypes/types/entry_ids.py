@@ -1,11 +1,12 @@
 """IDs of the entries of a stream: milliseconds and a sequence number, 8 bytes each. Pure.
 
-Two leaders on both sides of a network cut add entries at the same time. Their IDs must differ, or one entry would
-replace the other. So each replica of a key has its own sequence numbers: the first one uses those below a million, the
-second one the next million, and so on. Usually the first replica leads, and users see IDs like 1700000000000-0.
+During a network partition, two leaders can add entries at the same time. Their IDs must differ, or one entry would
+replace the other. So each replica of a key has its own range of sequence numbers: the first replica uses those below a
+million, the second the next million, and so on. Usually the first replica leads, and users see IDs like
+1700000000000-0.
 
-With several regions, each has its own block of such ranges, which follows from its name. Its number among the regions
-would not do: that changes with the ring, and two regions that are cut off from each other may use different rings.
+With several regions, each region has its own block of such ranges, derived from its name. The region's index would not
+work: it changes with the ring, and two regions that cannot reach each other may use different rings.
 """
 
 from __future__ import annotations
@@ -23,11 +24,11 @@ FIRST_ID: Final = _ID.pack(0, 1)
 LAST_ID: Final = b"\xff" * ID_BYTES
 PART_MAX: Final = 2**64 - 1
 SEQUENCES: Final = 1_000_000
-"""How many sequence numbers in a row belong to one replica."""
+"""The size of a range: how many consecutive sequence numbers belong to one replica."""
 REPLICAS_MAX: Final = 16
-"""The ranges belong to this many replicas in turn."""
+"""The ranges are assigned round-robin to this many replicas."""
 BLOCKS: Final = 1000
-"""With several regions, this many blocks of `REPLICAS_MAX` ranges follow in turn. The first one is not used."""
+"""With several regions, the ranges cycle through this many blocks of `REPLICAS_MAX` each. Block 0 is not used."""
 
 pack_id: Final = _ID.pack
 
@@ -52,7 +53,7 @@ def id_before(entry_id: bytes) -> bytes:
 
 
 def first_range(region: str, regions: Iterable[str]) -> int:
-    """Return the first range in the block of one of several regions. A name whose block is taken gets the next one."""
+    """Return the first range in a region's block. If two names hash to one block, the later takes the next free one."""
     blocks: dict[str, int] = {}
     for name in sorted({region, *regions}):
         block = zlib.crc32(name.encode()) % (BLOCKS - 1) + 1
@@ -63,9 +64,9 @@ def first_range(region: str, regions: Iterable[str]) -> int:
 
 
 def new_id(last_id: bytes, milliseconds: int, *, replica: int) -> bytes | None:
-    """Return the first ID after the last one that has these milliseconds, or None if there is none.
+    """Return this replica's first ID above `last_id` with these milliseconds, or None if there is none.
 
-    `replica` is the place of this node among the replicas of the key, plus the `first_range` of its region.
+    `replica` is the index of this node among the replicas of the key, plus the `first_range` of its region.
     """
     last_milliseconds, last_sequence = _ID.unpack(last_id)
     if not last_milliseconds <= milliseconds <= PART_MAX:

@@ -1,9 +1,13 @@
-"""A hash whose fields may expire, as commands see and change it at one moment (see `deadlines`). Pure.
+"""The view through which commands read and write a hash whose fields may expire. Pure.
 
-Rule 1: An expired field is hidden, and stays in the cells. Another leader may have given it a later deadline in time.
+`Fields` wraps the hash and its deadlines (see `deadlines`) for one command. It hides the fields that have expired by
+the time of that command, and updates the deadlines with each write.
+
+Rule 1: An expired field is hidden but stays in the cells, because another leader may have extended its deadline in
+time.
 Rule 2: A command removes only the expired fields that it writes. The leader removes the others with `remove_expired`,
 once it has received all writes made before their expiry.
-Rule 3: Whatever removes or overwrites a field removes its deadlines, except early ones.
+Rule 3: Removing or overwriting a field also removes its deadlines, except those whose value has not arrived yet.
 """
 
 from __future__ import annotations
@@ -22,13 +26,13 @@ from respkv.versions.clock import milliseconds
 from respkv.versions.records import FOREVER, HASH, STAMP_BYTES, VERSION_BYTES, pack_stamp, stamp_at
 
 CHOICES_MAX: Final = 20
-"""After this many random fields that have all expired, the others are listed."""
+"""A random choice gives up after hitting this many expired fields, and picks from a list of unexpired ones."""
 PASSED_SECTIONS_MAX: Final = 16
-"""To fill its page, a scan passes as many expired fields as this many sections hold."""
+"""To fill a page of results, a scan skips at most as many expired fields as this many sections hold."""
 REMOVED_MIN: Final = 500
 REMOVED_MAX: Final = 5000
 BACKLOG_SHARE: Final = 16
-"""One step removes this share of the expired fields, within these limits. So it keeps up with long pipelines."""
+"""One step removes 1/BACKLOG_SHARE of the expired fields, within the two limits, to keep up with long pipelines."""
 
 
 class UnexpiredCells(Cells):
@@ -38,7 +42,7 @@ class UnexpiredCells(Cells):
 
     def __init__(self, cells: Cells, deadlines: Deadlines, now_ms: int) -> None:
         super().__init__()
-        self.count, self.size_bytes = cells.count, cells.size_bytes  # A walk passes the expired cells, too.
+        self.count, self.size_bytes = cells.count, cells.size_bytes  # Iterating visits the expired cells, too.
         self._all = cells
         self._deadlines = deadlines
         self._now_ms = now_ms
@@ -72,7 +76,7 @@ class UnexpiredCells(Cells):
         return rng.choice(self._listed)
 
     def _next_after(self, place: bytes, rng: random.Random) -> bytes:
-        """Return a random name of the next section that has any. Listing all names would read all sections."""
+        """Return a random name from the next section with an unexpired field. A full list would read all sections."""
         for start in (place, b""):
             for names in self.names_from(start):
                 if found := list(names):
@@ -80,7 +84,7 @@ class UnexpiredCells(Cells):
         raise AssertionError("all fields have expired")
 
     def scan(self, position: int, count: int) -> tuple[int, list[bytes]]:
-        """Return what `names.scan` does. If many fields have expired, they count too, so a page may be empty."""
+        """Scan like `names.scan`. If many fields have expired, they count toward `count`, so a page may be empty."""
         expired_bytes = self.size_bytes * self._deadlines.expired_count(self._now_ms) // max(self.count, 1)
         if not self._all.is_divided or expired_bytes <= PASSED_SECTIONS_MAX * sections.SECTION_BYTES_MAX:
             return scan(self, position, count)
@@ -93,7 +97,7 @@ class UnexpiredCells(Cells):
 
 
 class Fields(Part):
-    """Stands for the part of a hash during one command. To change it, `Collection.part` must have begun a change."""
+    """A view of a hash during one command. Before a write, `Collection.part` must have begun a change."""
 
     __slots__ = ("_hash", "_now_ms", "_parts", "on_expired")
 
@@ -107,7 +111,7 @@ class Fields(Part):
         self._hash = fields
         self._now_ms = now_ms
         self.on_expired: Callable[[], None] | None = None
-        """Is called for each expired field that a write removes."""
+        """Called for each expired field that a write removes."""
 
     def _entry_of(self, name: bytes) -> bytes:
         deadlines = deadlines_of(self._parts)
@@ -122,7 +126,7 @@ class Fields(Part):
         return stamp_at(entry, TIME_AT) if entry and stamp_at(entry, TIME_AT) != FOREVER else None
 
     def expiries(self) -> dict[bytes, int]:
-        """Return the times of all fields that have yet to expire."""
+        """Return the expiry time of each field that will expire in the future."""
         deadlines = deadlines_of(self._parts)
         found: dict[bytes, int] = {}
         if deadlines is not None:
@@ -151,7 +155,8 @@ class Fields(Part):
         if not entry:
             self._remove_deadlines(name)
         elif milliseconds(stamp_at(self._hash.version, 0)) >= stamp_at(entry, TIME_AT):
-            # Otherwise the increment would make the deadline void.
+            # The stamp is ahead of the clock and past the deadline. Rewrite the deadline, or the increment would void
+            # it.
             changing_deadlines(self._parts).put(name, entry[SET_AT:])
         self._hash.add(name, amount, result)
 
@@ -178,25 +183,26 @@ class Fields(Part):
     def set_expiry(self, name: bytes, at_ms: int, bound: bytes = b"") -> None:
         """Set the expiry of an existing field.
 
-        With AT_LEAST or AT_MOST, a concurrent deadline beyond this one stays.
+        With the `bound` AT_LEAST a concurrent later deadline wins, and with AT_MOST a concurrent earlier one.
         """
         base, deadlines = self._keep_latest_value(name), changing_deadlines(self._parts)
-        # Without a value, all deadlines of the field apply to it, so this one has to replace them.
+        # If the field has only increments, all its deadlines apply to it, so the new one must replace them all.
         early = [] if base == NO_VERSION else deadlines.early_entries(name, self._parts.context)
         entry = deadlines.version + deadlines.version[:STAMP_BYTES] + pack_stamp(at_ms) + base + bound
         deadlines.change(name, joined([*early, entry], []))
 
     def persist(self, name: bytes, *, is_merged: bool) -> None:
-        """Remove the expiry of a field. If that `is_merged`, it has to win over earlier, unseen deadlines."""
+        """Remove a field's expiry. With `is_merged`, write FOREVER instead, to win over earlier, unseen deadlines."""
         if is_merged:
             self.set_expiry(name, FOREVER)
         else:
             self._remove_deadlines(name)
 
     def _keep_latest_value(self, name: bytes) -> bytes:
-        """Remove the concurrent values of a field that the latest one hides, and return the version of that one.
+        """Remove all concurrent values of a field except the latest, and return the version of the latest.
 
-        They are about to lose their deadlines, and would appear again if another leader removed only the latest.
+        The older values are about to lose their deadlines, and would reappear if another leader removed only the
+        latest.
         """
         values, totals = entries_of(self._hash.cells.get(name))
         if len(values) > 1:
@@ -214,7 +220,7 @@ class Fields(Part):
             deadlines.change(name, joined(deadlines.early_entries(name, self._parts.context), []))
 
     def remove_expired(self) -> int:
-        """Remove some expired fields and stale deadlines. Returns the number of these fields."""
+        """Remove a batch of expired fields and stale deadlines. Returns the number of expired fields removed."""
         deadlines = changing_deadlines(self._parts)
         count_max = min(max(deadlines.expired_count(self._now_ms) // BACKLOG_SHARE, REMOVED_MIN), REMOVED_MAX)
         expired = deadlines.expired(self._now_ms, count_max)

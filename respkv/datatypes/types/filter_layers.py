@@ -23,14 +23,14 @@ MERGED_FACTOR: Final = 4
 EXPANSION_MAX: Final = (1 << 32) - 1
 TOO_LARGE: Final = f"a Bloom filter can take at most {BYTES_MAX >> 20} MB, in {LAYERS_MAX} layers"
 LAYER: Final = b"l"
-"""The names of the cells of layers begin with this."""
+"""The prefix of the names of the cells that describe layers."""
 
 _HASHES_MAX: Final = 1075
 """The number of hash functions that the smallest possible error rate needs."""
 _SEED: Final = 0xC6A4A7935BD1E995
 _LN_2: Final = 0.693147180559945
 _LN_2_SQUARED: Final = 0.480453013918201
-"""Both are rounded as in Redis. Exact ones would change the size of some layers."""
+"""Both constants are rounded as in Redis. Exact values would change the size of some layers."""
 _NAME: Final = struct.Struct(">cQHIddI")
 _SHAPE: Final = struct.Struct(">HI")
 
@@ -86,7 +86,7 @@ def _sized(capacity: int, error_rate: float, *, expansion: int) -> Layer:
 
 
 def first_layer(capacity: int, error_rate: float, *, expansion: int) -> Layer:
-    """Return the layer of a new filter. Raises ClientError if there can be none."""
+    """Return the first layer of a new filter. Raises ClientError if the parameters allow no valid layer."""
     own_rate = error_rate / 2 if expansion else error_rate
     if not own_rate:
         raise ClientError("could not create filter")

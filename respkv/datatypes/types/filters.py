@@ -40,7 +40,7 @@ PIECE: Final = b"p"
 FILTER_PIECE_BYTES: Final = 128
 """Pieces are short, because each bit of an item is usually in a different piece, and each is sent to the replicas."""
 WORK_MAX: Final = 1_000_000
-"""How many bits one command may test and set. Hashing counts, too: 8 bytes of an item as one bit."""
+"""How many bits one command may test and set. Hashing 8 bytes of an item counts as one bit."""
 COUNT_MAX: Final = (1 << 53) - 1
 _PIECE_BITS: Final = 8 * FILTER_PIECE_BYTES
 _NUMBER_AT: Final = 7
@@ -113,7 +113,7 @@ class Filter(Part):
         return bytes(memoryview(found)[skipped : skipped + end - start])
 
     def unite_bits(self, layer: Layer, start: int, bits: bytes) -> None:
-        """Set further bits of a layer, given as its bytes from `start` on."""
+        """OR `bits` into a layer, starting at the byte offset `start`."""
         for name, piece in pieces_of(layer, start, bits):
             cell = self.cells.get(name)
             self.put(name, piece if cell is None else _packed(_united(cell) | int.from_bytes(piece, "little")))
@@ -122,14 +122,14 @@ class Filter(Part):
 class Batch:
     """Looks up and adds the items of one command. The filter does not change before `write`.
 
-    Its methods raise RefusalError once the command would hold up the node for too long.
+    The methods raise RefusalError once the command would block the node for too long.
     """
 
     def __init__(self, part: Filter, layers: dict[Layer, int]) -> None:
         self._cells = part.cells
         self._layers = list(layers)
         self._shapes = [(PIECE + layer.shape, layer.hashes, layer.bits) for layer in reversed(self._layers)]
-        """The last layer comes first, because it has the most items."""
+        """(name prefix, hashes, bits) for each layer. The last layer comes first, because it has the most items."""
         self._room = self._layers[-1].capacity - layers[self._layers[-1]]
         self._work = 0
         self._changed: dict[bytes, int] = {}
@@ -207,7 +207,7 @@ def _name_of(prefix: bytes, number: int) -> bytes:
 
 
 def _united(cell: Cell | None) -> int:
-    """Return the bits of a piece."""
+    """Return the bits of a piece: the OR of its concurrent values."""
     if isinstance(cell, bytes):
         return int.from_bytes(cell[VERSION_BYTES:], "little")
     bits = 0

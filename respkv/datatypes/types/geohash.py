@@ -1,8 +1,8 @@
-"""Places on earth as scores of a sorted set, and which scores to look at in a search.
+"""Geospatial positions as scores of a sorted set, and the ranges of scores that a search must read.
 
-A score has 52 bits: 26 for the longitude and 26 for the latitude, taking turns. So the places inside a cell, whose
-sides are halved with each further pair of bits, have neighbouring scores. All calculations follow Redis digit by digit,
-because replies show the results.
+A score has 52 bits: 26 for the longitude and 26 for the latitude, interleaved. Each further pair of bits halves the
+sides of a grid *cell*, so the positions inside one cell have adjacent scores. All calculations follow Redis digit by
+digit, because replies show the results.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ _EARTH_HALF_M: Final = 20037726.37
 """Half of the equator, in the projection that the cells come from."""
 _RADIAN: Final = math.pi / 180.0
 _MARGIN: Final = 1e-6
-"""Degrees that make up for rounding."""
+"""A margin in degrees that allows for rounding errors."""
 _ALPHABET: Final = "0123456789bcdefghjkmnpqrstuvwxyz"
 
 
 class Place(NamedTuple):
-    """A place in degrees."""
+    """A geographic position in degrees."""
 
     longitude: float
     latitude: float
 
 
 def is_valid(place: Place) -> bool:
-    """Return whether a place can be stored. Those near the poles cannot."""
+    """Return whether a position can be stored. Positions near the poles cannot."""
     return abs(place.longitude) <= LONGITUDE_MAX and abs(place.latitude) <= LATITUDE_MAX
 
 
@@ -57,7 +57,7 @@ def decode(score: float) -> Place:
 
 
 def geohash(place: Place) -> str:
-    """Return the usual name of a place (geohash.org). Its last letter carries no information."""
+    """Return the standard geohash string (geohash.org) of a position. Its last character carries no information."""
     bits = _interleaved(*_column_and_row(place, _STEPS, POLE))
     return "".join([_ALPHABET[bits >> shift & 31] for shift in range(47, -1, -5)]) + "0"
 
@@ -85,7 +85,7 @@ def _column_and_row(place: Place, steps: int, latitude_max: float) -> tuple[int,
 
 
 def _interleaved(column: int, row: int) -> int:
-    """Return a number whose bits come from the column and the row in turn. Read with base 4, a bit takes two places."""
+    """Interleave the bits of a column and a row. Parsing binary digits in base 4 spreads them two bits apart."""
     return int(f"{column:b}", 4) << 1 | int(f"{row:b}", 4)
 
 
@@ -108,7 +108,7 @@ def _borders(column: int, row: int, steps: int) -> tuple[float, float, float, fl
 
 @dataclass(frozen=True, slots=True)
 class Area:
-    """A circle or a box around a place. Both sizes of a circle are its radius."""
+    """A circle or a box around a position. For a circle, both half sizes are the radius."""
 
     center: Place
     half_width_m: float
@@ -136,10 +136,7 @@ class Area:
         return found if found <= self.half_width_m else None
 
     def scores(self) -> list[tuple[int, int]]:
-        """Return the ranges of scores that cover the area: those of a cell and of its neighbours.
-
-        The ends are not included.
-        """
+        """Return the score ranges [start, end) that cover the area: the ranges of one cell and of its neighbours."""
         west, south, east, north = self._bounds()
         steps = self._steps()
         column, row = _column_and_row(self.center, steps, LATITUDE_MAX)
@@ -182,7 +179,7 @@ class Area:
         for start in range(low, high, size):
             column, row = _separated(start // size)
             west, south, east, north = _borders(column, row, steps)
-            # The way to the middle of the cell may lead over the edge of the map.
+            # The shortest way to the middle of the cell may cross the antimeridian.
             aside = abs((west + east) / 2 - self.center.longitude)
             above = abs((south + north) / 2 - self.center.latitude)
             if (

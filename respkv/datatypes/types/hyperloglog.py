@@ -40,7 +40,7 @@ _NOT_CACHED: Final = bytes(7) + b"\x80"
 _HASH_SEED: Final = 0xADC83B19
 _HASH_FACTOR: Final = 0xC6A4A7935BD1E995
 _MASK: Final = (1 << 64) - 1
-_HASH_BITS: Final = 50  # Those that do not choose the register.
+_HASH_BITS: Final = 50  # The bits of the hash that do not select the register.
 
 _BASE64: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
 _TO_BASE64: Final = _BASE64.ljust(256, b"A")
@@ -52,7 +52,7 @@ _TOP_BITS: Final = int.from_bytes(b"\x80" * REGISTERS, "little")
 
 
 class _Codes(dict[bytes, bytes]):
-    """The code of each run of registers."""
+    """Maps a run of equal registers to its code in the sparse encoding."""
 
     def __missing__(self, run: bytes) -> bytes:
         return (0x4000 | len(run) - 1).to_bytes(2, "big")
@@ -61,7 +61,7 @@ class _Codes(dict[bytes, bytes]):
 _RUNS: Final = tuple(
     [bytes(code + 1) if code < 64 else bytes(((code >> 2 & 31) + 1,)) * ((code & 3) + 1) for code in range(256)]
 )
-"""What each code of one byte stands for."""
+"""The registers that each one-byte code of the sparse encoding expands to."""
 _CODES: Final = _Codes({run: bytes((code,)) for code, run in enumerate(_RUNS) if code & 0xC0 != 0x40})
 _split_at_long_codes: Final = re.compile(rb"([\x40-\x7f].?)", re.DOTALL).split
 _find_runs: Final = re.compile(b"\0+|" + b"|".join([b"\\x%02x{1,4}" % value for value in range(1, 33)])).findall
@@ -90,7 +90,7 @@ def unpacked(value: bytes) -> bytes | None:
     """Return the registers, or None if the runs do not add up."""
     body = value[_HEADER_BYTES:]
     if is_dense(value):
-        # Base64 also has 6 bits for a character, but it begins with the highest ones.
+        # Base64 also packs 6 bits per character, but starts with the highest bits, so reverse input and output.
         return b2a_base64(body[::-1], newline=False).translate(_FROM_BASE64)[::-1]
     if len(body) > 2 * REGISTERS:
         return None
@@ -116,7 +116,7 @@ def packed(registers: bytes, *, dense: bool) -> bytes:
 
 
 def _runs(registers: bytes) -> bytes | None:
-    """Return the sparse form without its header, or None if there is none that Redis would use."""
+    """Return the sparse encoding without its header, or None if Redis would use the dense encoding."""
     if registers.translate(None, _SPARSE_VALUES):
         return None
     codes = b"".join([_CODES[run] for run in _find_runs(registers)])
@@ -160,13 +160,13 @@ def estimate(registers: bytes) -> int:
         total = (total + count) * 0.5
     total += REGISTERS * _sigma(counts[0] / REGISTERS)
     if not total:
-        # All registers are full. A client has written them.
+        # All registers have the maximum value, which happens only if a client has written the string directly.
         return INTEGER_MAX
     return min(math.floor(REGISTERS * REGISTERS / (2 * math.log(2)) / total + 0.5), INTEGER_MAX)
 
 
 def _sigma(share: float) -> float:
-    """Return the part of the sum that stands for registers that no element has met."""
+    """Return the estimator's term for the registers that are still zero."""
     if share == 1:
         return math.inf
     factor, total, before = 1.0, share, -1.0
@@ -179,7 +179,7 @@ def _sigma(share: float) -> float:
 
 
 def _tau(share: float) -> float:
-    """Return the part of the sum that stands for registers with the greatest value."""
+    """Return the estimator's term for the registers with the maximum value."""
     if share in {0, 1}:
         return 0.0
     factor, total, before = 1.0, 1 - share, -1.0

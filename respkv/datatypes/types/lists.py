@@ -1,4 +1,4 @@
-"""The elements of a list, and the places that give their order. Pure."""
+"""The elements of a list. Each has a *place*: a byte string that is its name and its sort key. Pure."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ STEP_MAX: Final = 1 << 16
 class List(OrderedPart):
     """Elements in the order of their places.
 
-    The place of a pushed element comes from its version, so concurrent pushes stand in the order of their time. Between
-    two places there is always a free one, because places may become longer.
+    The place of a pushed element is derived from its version, so concurrent pushes are ordered by time. There is always
+    a free place between two others, because places can grow longer.
     """
 
     __slots__ = ()
@@ -25,7 +25,7 @@ class List(OrderedPart):
     # --- what commands use
 
     def place(self, index: int) -> bytes:
-        """Return the place of the element with an index that exists. Negative indexes count from the end."""
+        """Return the place of the element at `index`, which must exist. Negative indexes count from the end."""
         index %= len(self.cells)
         return self.cells.ranges(index, index + 1)[0][0][0]
 
@@ -37,7 +37,7 @@ class List(OrderedPart):
         if len(cells):
             end = cells.first() if left else cells.last()
             if start >= end if left else start <= end:
-                # A clock that was set back has left places beyond this one.
+                # The clock was set back, so existing places lie beyond this one.
                 start = (between(b"", end) if left else between(end, b"")) + version
         for number, value in enumerate(values):
             place = start
@@ -66,7 +66,7 @@ class List(OrderedPart):
         if 0 < index < len(self.cells):
             self.put(between(self.place(index - 1), self.place(index)) + self.version, value)
         else:
-            # A place beyond those of later pushes would make their places longer and longer.
+            # Push at the ends. A place beyond the places of future pushes would force these to grow longer and longer.
             self.push([value], left=not index)
 
     def slice(self, start: int, stop: int) -> list[bytes]:
@@ -79,7 +79,7 @@ class List(OrderedPart):
         return values
 
     def find(self, value: bytes, *, left: bool, matches_max: int, elements_max: int = 0) -> list[tuple[int, bytes]]:
-        """Return (index, place) of the elements with this value, searching from one end. A maximum of 0 means none."""
+        """Return (index, place) of the elements with this value, searching from one end. A limit of 0 means none."""
         last, size = len(self.cells) - 1, VERSION_BYTES + len(value)
         elements_max = elements_max or last + 1
         found: list[tuple[int, bytes]] = []
@@ -98,11 +98,11 @@ class List(OrderedPart):
 
 
 def between(before: bytes, after: bytes) -> bytes:
-    """Return bytes that stand between two places, whatever is appended to them. An empty place stands for no limit.
+    """Return bytes that sort between two places, whatever is appended to them. An empty place means no limit.
 
-    Many insertions at the same place should not make places long. So this takes a small step from one of the two
-    neighbours and leaves the rest of the gap to the next insertions. It changes between the two from digit to digit,
-    because insertions may go either way.
+    Many insertions at the same point should not make places long. So this takes a small step from one of the two
+    neighbours, and leaves the rest of the gap to later insertions. It alternates between the neighbours from digit to
+    digit, because insertions may proceed in either direction.
     """
     found = b""
     has_limit = bool(after)

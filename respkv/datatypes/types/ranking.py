@@ -1,8 +1,8 @@
-"""The members of a sorted set in their order: by score, then by name. Pure.
+"""The sorted index of a sorted set: its members ordered by score, then by name. Pure.
 
-Each member is one text whose order is that of score and name (`ranked`). Comparing these is several times as fast as
-comparing pairs. They are kept in blocks, which are stored and leave memory like sections (see `elements.units`).
-An order is derived from cells. Each replica has its own, and it is in no delta or digest.
+Each member is encoded as one byte string that sorts by score and name (`ranked`). Comparing these is several times as
+fast as comparing pairs. They are kept in *blocks*, which are stored and evicted like sections (see `elements.units`).
+The index is derived from the cells. Each replica builds its own, and it is not part of any delta or digest.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from respkv.datatypes.elements.packed_units import PACKED_USES_MAX, UNKNOWN, fin
 from respkv.datatypes.elements.units import CONTAINER_BYTES, NO_PLACES, Unit
 
 MEMBER_BYTES: Final = 50
-"""What a member takes in memory in addition to its length."""
+"""The memory overhead of a member, in addition to its length."""
 NAME_AT: Final = 9
 """Where the name begins in a ranked member."""
 _FIRST_STRIDE: Final = 36
@@ -34,12 +34,12 @@ _decode: Final = msgspec.msgpack.Decoder(list[bytes]).decode
 
 
 def ranked(score: float, name: bytes) -> bytes:
-    """Return what stands for a member in a ranking. Without a name, it stands before all members with this score."""
+    """Return the sort key of a member. With an empty name, it sorts before all members with this score."""
     return ranked_as(_pack(score + 0.0), name)
 
 
 def ranked_as(packed: bytes, name: bytes) -> bytes:
-    """Return what stands for a member in a ranking, given its packed score. 0.0 has no sign."""
+    """Return the sort key of a member, given its packed score. A zero must be packed as 0.0, not as -0.0."""
     if packed[0] < 128:
         return b"\x01%b%b" % (packed, name)
     return b"\x00%b%b" % (packed.translate(_INVERTED), name)
@@ -54,9 +54,9 @@ def name_in(member: bytes) -> bytes:
 
 
 def _index_in(members: list[bytes], member: bytes) -> int:
-    """Return what `bisect_left` does.
+    """Return `bisect_left(members, member)`, computed faster.
 
-    Each step of a binary search waits for a cache miss. The processor overlaps the misses of a scan in strides.
+    Each step of a binary search waits for a cache miss. In a scan with a fixed stride, the CPU overlaps the misses.
     """
     prefix, low, stride = read_u64_be(member, 0), 0, _FIRST_STRIDE
     while stride:
@@ -69,7 +69,7 @@ def _index_in(members: list[bytes], member: bytes) -> int:
 
 
 class Block(Unit):
-    """Some ranked members, in order: open (`members`), packed, or only in the tables."""
+    """A sorted run of ranked members. It is open (decoded in `members`), packed in memory, or only on disk."""
 
     __slots__ = ("members", "packed", "packed_uses_count")
 
@@ -92,7 +92,7 @@ class Block(Unit):
         return members
 
     def add(self, member: bytes) -> None:
-        """Add a member to a block that is owned. `Directory.grow` has to follow."""
+        """Add a member. The block must come from `Directory.own`, and the caller must call `Directory.grow` next."""
         at = self._find(member)
         if at == UNKNOWN:
             members = self.open()
@@ -110,7 +110,7 @@ class Block(Unit):
             self.packed = without_member(self.packed, at, member, count=self.count - 1)
 
     def _find(self, member: bytes) -> int:
-        """Return what `find_member` does, or UNKNOWN if the block is open or should be opened."""
+        """Search a packed block with `find_member`. Returns UNKNOWN if the block is open or should be opened."""
         if self.members is not None or self.packed_uses_count >= PACKED_USES_MAX:
             return UNKNOWN
         self.packed_uses_count += 1
@@ -150,7 +150,7 @@ def _members_of(unit: Unit) -> list[bytes]:
 
 
 class Ranking(Directory):
-    """Ranked members. Those that are added have to be new, and those that are removed have to be there."""
+    """A sorted set of ranked members. An added member must be new, and a removed member must exist."""
 
     __slots__ = ()
 
@@ -208,7 +208,7 @@ class Ranking(Directory):
         return removed
 
     def remove_all(self, removed: list[bytes]) -> None:
-        """Remove many members. Those that follow one another in a block are removed together."""
+        """Remove many members. Members that are adjacent in a block are removed together."""
         removed.sort()
         at = 0
         while at < len(removed):
@@ -223,7 +223,7 @@ class Ranking(Directory):
             at = end
 
     def move(self, *, old: bytes, new: bytes) -> None:
-        """Give a member another score. A small change mostly leaves it in its block."""
+        """Change a member's score. After a small change, the member usually stays in its block."""
         block = _as_block(self.own(old))
         members = block.members
         if members is not None and members[0] <= new <= members[-1]:
@@ -234,10 +234,7 @@ class Ranking(Directory):
             self.add(new)
 
     def pop(self, count: int, *, is_last: bool) -> list[tuple[float, bytes]]:
-        """Remove the first or the last members, and return their scores and names.
-
-        The first or the last one comes first.
-        """
+        """Remove up to `count` members at one end, and return (score, name) for each, the outermost first."""
         found: list[tuple[float, bytes]] = []
         while self.count and len(found) < count:
             block = self.own_edge(is_last=is_last)
@@ -255,7 +252,7 @@ class Ranking(Directory):
         return scored(_members_of(self.edge(is_last=is_last))[-1 if is_last else 0])[0]
 
     def rank(self, score: float, name: bytes = b"") -> int:
-        """Return how many members stand before this one, or before all with this score."""
+        """Return how many members sort before this one. Without a name, that is how many have a lower score."""
         bound = ranked(score, name)
         return self.count_before(bound) + _index_in(_members_of(self.unit_at(bound)), bound)
 

@@ -1,4 +1,4 @@
-"""The hidden part of a collection, whose cells are `receipts`. Pure."""
+"""The hidden part of a collection that holds its receipts (see `elements.receipts`). Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from respkv.datatypes.elements.sections import Cells
 
 
 class Receipts(Part):
-    """What resets have removed of the totals in the other parts."""
+    """The amounts that resets have removed from the totals in the other parts."""
 
     __slots__ = ("counting",)
 
@@ -27,7 +27,10 @@ class Receipts(Part):
         return old
 
     def write(self, kind: int, name: bytes, total: bytes, *, may_continue: bool) -> None:
-        """Write the receipt for a removed total. Without `may_continue`, only an existing receipt is renewed."""
+        """Write the receipt for a removed total.
+
+        `may_continue` says that the total's actor may still add to it. If not, only an existing receipt is renewed.
+        """
         place = name_of(kind, name, total)
         old = latest_in(self.cells.get(place))
         if old and not may_continue:

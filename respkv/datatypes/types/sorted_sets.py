@@ -55,7 +55,7 @@ _decode_reduced: Final = msgspec.msgpack.Decoder(dict[bytes, bytes] | None).deco
 
 
 class SortedSet(Part):
-    """Members and their scores. The order is only kept once a command has needed it."""
+    """Members and their scores. The sorted index (`Ranking`) is built on first use."""
 
     __slots__ = ("_ranking", "_reduced")
 
@@ -63,7 +63,7 @@ class SortedSet(Part):
         super().__init__(cells)
         self._ranking: Ranking | None = None
         self._reduced: dict[bytes, bytes] | None = None
-        """The ranked scores that receipts have changed.
+        """For each member whose score is changed by a receipt: the score under which it is ranked.
 
         Such a member cannot be found in the ranking by its cell alone.
         """
@@ -148,7 +148,7 @@ class SortedSet(Part):
     def increase(self, name: bytes, amount: float, result: float | None = None) -> float:
         """Add to a score, and return the new score. The caller has checked that the result is not NaN.
 
-        An amount that stands for several increments comes with their `result`, which may be rounded differently.
+        If `amount` combines several increments, the caller passes their `result`, which may be rounded differently.
         """
         old = self.cells.get(name)
         counted = old if old is None or self.receipts is None else self.counted(name, old)
@@ -227,7 +227,7 @@ class SortedSet(Part):
 
 
 class Doubles(Numbers):
-    """Two doubles. Only a `SortedSet` reads and writes them."""
+    """The number encoding of sorted sets: the amount and the result as doubles. Only `SortedSet` uses it."""
 
     def amount_in(self, total: bytes) -> bytes:
         return total[TOTAL_HEADER_BYTES : TOTAL_HEADER_BYTES + _SCORE.size]
@@ -304,7 +304,7 @@ def _packed_score_of(cell: Cell) -> bytes:
 
 
 def scoring(cell: Cell) -> tuple[list[bytes], list[bytes]]:
-    """Return the values from the latest plain one on, in their order, and the totals that add to them."""
+    """Return the values that count, from the latest one without GT or LT on, and the totals that add to them."""
     values, totals = entries_of(cell)
     if len(values) <= 1 and len(totals) <= 1 and not (values and totals and _overrides(values[0], totals[0])):
         return values, totals
@@ -321,7 +321,7 @@ def _overrides(value: bytes, total: bytes) -> bool:
 
 
 def winner_of(values: list[bytes]) -> bytes | None:
-    """Return the value that wins by rule 1, among those that `scoring` has returned."""
+    """Return the winning value among those from `scoring`: in the order of versions, GT raises and LT lowers it."""
     if not values:
         return None
     winner = values[0]

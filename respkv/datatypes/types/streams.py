@@ -16,16 +16,18 @@ from respkv.datatypes.types.entry_ids import FIRST_ID, ID_BYTES, NO_ID
 from respkv.versions.records import VERSION_BYTES
 
 STATE: Final = NO_ID
-"""The name of a cell in a stream. The names that begin with it come before those of the entries."""
+"""The name of the cell with the `StreamState`. Group cells begin with it too, and so sort before all entries."""
 GROUP: Final = STATE + b"g"
-"""The first bytes in the names of groups. Their values have a position and, from `SEEN_AT` on, which writes the leader
-had seen then."""
+"""The name prefix of the cells with group positions.
+
+Their values hold the position and, from `SEEN_AT` on, the leader's causal context at that time.
+"""
 SEEN_AT: Final = 24
 LATE: Final = b"l"
 LATE_PREFIX: Final = STATE + LATE
-"""How the names of the cells begin that mark late entries (see `consumer_groups`)."""
+"""The name prefix of the cells that mark late entries (see `consumer_groups`)."""
 SEARCHES_PRUNED_EVERY: Final = 256
-"""After this many new groups, a stream forgets its searches for those that were destroyed."""
+"""After this many new groups, a stream drops the search state of groups that were destroyed."""
 _STATE: Final = struct.Struct(">16s16sQ")
 STATE_BYTES: Final = _STATE.size
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -33,10 +35,10 @@ _decode_searches: Final = msgspec.msgpack.Decoder(tuple[dict[bytes, bytes], byte
 
 
 class StreamState(NamedTuple):
-    """What is known of the entries that a stream has lost."""
+    """What a stream remembers about its removed entries."""
 
     last_id: bytes = NO_ID
-    """New entries get greater IDs, also if no entry is left."""
+    """The last ID when this state was written. New entries get greater IDs, even if no entry is left."""
     deleted_id: bytes = NO_ID
     """The greatest ID that XDEL has removed."""
     removed_count: int = 0
@@ -45,7 +47,7 @@ class StreamState(NamedTuple):
 class Stream(OrderedPart):
     """Entries in the order of their IDs.
 
-    A stream that has never lost an entry needs no state: its last entry has the last ID.
+    A stream from which nothing was removed needs no `StreamState`: its last entry has the last ID.
     """
 
     __slots__ = ("_searched_below", "_unsearched")
@@ -53,7 +55,7 @@ class Stream(OrderedPart):
     def __init__(self, cells: Cells) -> None:
         super().__init__(cells)
         self._unsearched: dict[bytes, bytes] = {}
-        """By the name of a group's cell: no entry below this ID is late for it (see `consumer_groups`)."""
+        """For each group's cell name: the lowest ID that may be a late entry for it (see `consumer_groups`)."""
         self._searched_below = NO_ID
         """An upper bound of the IDs in `_unsearched`."""
 
@@ -62,7 +64,7 @@ class Stream(OrderedPart):
             if cell is not None and name >= FIRST_ID:
                 self._search_from(name)
             elif cell is None and name.startswith(LATE_PREFIX):
-                # Another leader may have got the mark before the entry, and removed it without a delivery.
+                # Another leader may have received the mark before the entry, and removed the mark without delivering.
                 self._search_from(name[-ID_BYTES:])
         return self.cells.remove(name) if cell is None else self.cells.put(name, cell)
 
@@ -86,14 +88,14 @@ class Stream(OrderedPart):
         return group in self._unsearched
 
     def note_searched(self, group: bytes, last_id: bytes) -> None:
-        """Note that a group knows of all entries up to an ID that this copy has now."""
+        """Record that all entries up to `last_id` that this copy has now were searched for the group."""
         if group not in self._unsearched and len(self._unsearched) % SEARCHES_PRUNED_EVERY == 0:
             self._unsearched = {name: first for name, first in self._unsearched.items() if name in self.cells}
         first = self._unsearched[group] = max(last_id + b"\0", FIRST_ID)
         self._searched_below = max(self._searched_below, first)
 
     def pack_order_state(self) -> bytes:
-        """Return how far the groups have searched, so that they need not do it again after the key has left memory."""
+        """Return how far each group has searched for late entries, so that this survives eviction from memory."""
         return _encode((self._unsearched, self._searched_below)) if self._unsearched else b""
 
     def restore_orders(self, state: bytes) -> None:
@@ -105,11 +107,11 @@ class Stream(OrderedPart):
     def get(self, name: bytes) -> bytes | None:
         cell = self.cells.get(name)
         if isinstance(cell, list) and name.startswith(STATE):
-            # Both sides of a cut have written it.
+            # Both sides of a network partition have written this cell.
             values: list[bytes] = [entry[VERSION_BYTES:] for entry in cell[0]]
             if name == STATE:
                 return _STATE.pack(*map(max, zip(*map(_STATE.unpack, values), strict=True)))
-            # A group goes on from the lower position, so it may get an entry twice, but never misses one.
+            # A group continues from the lower position, so it may get an entry twice, but never misses one.
             return min(values)
         return super().get(name)
 
@@ -126,7 +128,7 @@ class Stream(OrderedPart):
         return len(self.cells) - self.cells.rank(FIRST_ID)
 
     def added_count(self) -> int:
-        """Return how many entries the stream has ever had. After a cut, the removals of only one side count."""
+        """Return how many entries were ever added. After a network partition, only one side's removals count."""
         return self.state().removed_count + self.length()
 
     def last_id(self) -> bytes:
@@ -163,7 +165,7 @@ class Stream(OrderedPart):
         return names[0][-ID_BYTES:]
 
     def written_after(self, stamp: int, *, start: int, stop: int) -> Iterator[tuple[bytes, Cell]]:
-        """Yield at least those cells between two ranks that were written after a stamp. Older sections are not read."""
+        """Yield the cells with ranks in [start, stop), skipping the sections that have no write after `stamp`."""
         for before, unit in self.cells.units_in_ranks(start, stop):
             if unit.may_have_stamps(after=stamp, last=STAMP_MAX):
                 cells = as_section(unit).view()
@@ -175,15 +177,15 @@ class Stream(OrderedPart):
         return [name for names, _ in self.cells.walk(left=True, start=GROUP, end=STATE + b"h") for name in names]
 
     def seen(self) -> bytes:
-        """Return which writes this copy has seen."""
+        """Return this copy's causal context, serialized with its floor."""
         return self.context.floor + self.context.pack()
 
     def put_copied(self, name: bytes, value: bytes) -> bool:
-        """Write a cell of another copy. Its entries get new versions here, which groups must not take for late ones."""
+        """Write a cell from another copy. Groups get this copy's context, or the copied entries would seem late."""
         return self.put(name, value[:SEEN_AT] + self.seen() if name.startswith(GROUP) else value)
 
     def note_trimmed(self, count: int) -> int:
-        """Change the state for the first entries, which the caller removes next. Returns the rank of the first."""
+        """Update the state before the caller trims the first `count` entries. Returns the rank of the first entry."""
         state = self.state()
         self.set_state(StreamState(self.last_id(), state.deleted_id, state.removed_count + count))
         return self.cells.rank(FIRST_ID)

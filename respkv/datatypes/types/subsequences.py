@@ -1,8 +1,8 @@
-"""The longest common subsequence of two strings, with the matches that Redis chooses among equally long ones.
+"""The longest common subsequence of two strings, breaking ties between equally long ones as Redis does.
 
-A table of all pairs of characters would take a loop for each. Instead, one long integer holds a row of the table: its
-bits mark where the length grows by one (Hyyrö, "Bit-parallel LCS-length computation revisited"). The rows belong to the
-characters of the shorter string.
+The usual table would take one loop iteration for each pair of characters. Instead, one long integer holds a row of the
+table: its bits mark where the length grows by one (Hyyrö, "Bit-parallel LCS-length computation revisited"). There is
+one row for each character of the shorter string.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 
 class Match(NamedTuple):
-    """A part that both strings have: where it begins, and how long it is."""
+    """A common substring: its offset in each string, and its length."""
 
     left: int
     right: int
@@ -26,8 +26,8 @@ def common_length(left: bytes, right: bytes) -> int:
 def common_matches(left: bytes, right: bytes) -> list[Match]:
     """Return the longest common subsequence as matches, from the last to the first.
 
-    It is found from the ends of both strings. Where two characters differ, Redis goes on with a shorter left string if
-    this keeps more of the subsequence than a shorter right one, and otherwise with a shorter right string.
+    The search backtracks from the ends of both strings. Where two characters differ, Redis drops the character of the
+    left string if that keeps a longer subsequence, and otherwise the character of the right string.
     """
     is_left_short = len(left) <= len(right)
     short, long = (left, right) if is_left_short else (right, left)
@@ -36,9 +36,9 @@ def common_matches(left: bytes, right: bytes) -> list[Match]:
     matches: list[Match] = []
     row, end = len(short), len(long)
     while row and end:
-        # Where the subsequence loses a character together with the short string. The difference of two rows shows this.
+        # The columns where dropping the short string's last character would shorten the subsequence.
         losing = (rows[row - 1] - rows[row]) & places.all
-        # The places in the long string where the short one becomes shorter.
+        # The columns of the long string at which backtracking drops a character of the short string.
         stops = rows[row] if is_left_short else places.all ^ losing
         end = ((stops | places[short[row - 1]]) & ((1 << end) - 1)).bit_length()
         row -= 1
@@ -49,14 +49,14 @@ def common_matches(left: bytes, right: bytes) -> list[Match]:
 
 
 def _add(matches: list[Match], match: Match) -> None:
-    """Add a character to the last match if it stands before it in both strings."""
+    """Record a one-character match. It extends the last match if it directly precedes that in both strings."""
     if matches and matches[-1][:2] == (match.left + 1, match.right + 1):
         match = Match(match.left, match.right, matches.pop().length + 1)
     matches.append(match)
 
 
 def _rows(short: bytes, places: _Places) -> list[int]:
-    """Return for each beginning of the short string where its subsequence with the long string grows."""
+    """Return one row for each prefix of `short`. Its bits mark where in the long string the subsequence grows."""
     rows = [0]
     rest = places.all
     for character in short:
@@ -67,7 +67,7 @@ def _rows(short: bytes, places: _Places) -> list[int]:
 
 
 class _Places(dict[int, int]):
-    """For each character, the places where a string has it, as bits."""
+    """Maps each character to a bit mask of its positions in a string."""
 
     def __init__(self, text: bytes) -> None:
         self._reversed = text[::-1]

@@ -1,21 +1,23 @@
-"""Strings that SETBIT, PFADD and PFMERGE have written: concurrent values are read as their union. Pure.
+"""Bitmaps and HyperLogLogs: strings whose concurrent values are read as their union. Pure.
 
-From format 5 on, the part of a string has up to three kinds of cells:
+SETBIT, PFADD and PFMERGE write such strings, so that concurrent writes of several leaders all survive. From format 5
+on, the part of a string has up to three kinds of cells:
 
     name                                value
-    `BASE`                              what SET has written, or a counter
+    `BASE`                              the *base*: what SET has written, or a counter
     `REGISTERS`                         a whole HyperLogLog, packed as in Redis
-    `PIECE`, then a number (4 bytes)    up to `BITMAP_PIECE_BYTES` bytes of a bitmap, from number times that on
+    `PIECE`, then a number (4 bytes)    a *piece*: up to `BITMAP_PIECE_BYTES` bytes of a bitmap, which start at the
+                                        offset number * `BITMAP_PIECE_BYTES`
 
-Copies merge as those of a hash do. Only reading differs:
+Copies merge in the same way as copies of a hash. Only reading differs:
 
-Rule 1: A bitmap is the OR of its base and of all values of its pieces. What they do not cover is zero, and it ends with
-the last byte of any of them.
-Rule 2: A HyperLogLog has the greatest registers of all its values, and of the base if that is a HyperLogLog, too. It
-hides the pieces and any other base.
-Rule 3: A write replaces the values that it has read by one that includes them.
-Rule 4: While there is a base, pieces hold only the bits that SETBIT has set. So a concurrent SET is not mixed with the
-value that it replaces.
+Rule 1: A bitmap is the OR of its base and of all values of its pieces. Bytes that none of them covers are zero, and the
+bitmap ends with the last byte that any of them covers.
+Rule 2: Each register of a HyperLogLog is the maximum over all its values, and over the base if that is a HyperLogLog
+too. A HyperLogLog hides the pieces and any other base.
+Rule 3: A write replaces the values that it has read with one value that includes them all.
+Rule 4: While there is a base, pieces hold only the bits that SETBIT has set. So the value of a concurrent SET is not
+mixed with the value that it replaces.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ PIECE: Final = b"p"
 BITMAP_PIECE_BYTES: Final = 4096
 PIECES_MAX: Final = (512 << 20) // BITMAP_PIECE_BYTES
 PIECES_ON_BASE_MAX: Final = 64
-"""With more pieces the base is divided, too. Otherwise a bitmap could take twice its length."""
+"""With more pieces than this, the base is split into pieces too. Otherwise a bitmap could take twice its length."""
 PACKED_BYTES_MAX: Final = 32 << 10
 """A longer string stays open while it is in use, because packing would copy all of it for each SETBIT."""
 _PIECE_NAME_BYTES: Final = 5
@@ -47,7 +49,7 @@ class StringView:
     __slots__ = ("_base", "_base_at", "_cells", "is_union", "length")
 
     def __init__(self, base: bytes, base_at: int = 0, cells: Cells | None = None) -> None:
-        """The base begins at `base_at`. `cells` are given if there are pieces among them."""
+        """The base value is `base[base_at:]`. Pass `cells` only if they include pieces of a bitmap."""
         self._base = base
         self._base_at = base_at
         self._cells = cells
@@ -82,7 +84,7 @@ class StringView:
         return b"".join(chunks)
 
     def pieces_in(self, start: int, end: int) -> tuple[int, int]:
-        """Return about how many bytes the pieces have that `read` needs for this range, and how many they are."""
+        """Return the approximate size and the number of the pieces that `read` needs for this range."""
         cells, end = self._cells, min(end, self.length)
         if cells is None or start >= end:
             return 0, 0
@@ -90,7 +92,7 @@ class StringView:
         return cells.bytes_in_ranks(first, stop), stop - first
 
     def bit(self, offset: int) -> int:
-        """Return one bit. Those behind the end are 0."""
+        """Return one bit. Bits past the end are 0."""
         place, cells = offset >> 3, self._cells
         byte = _byte_at(self._base, self._base_at + place)
         if cells is not None:
@@ -99,7 +101,7 @@ class StringView:
         return byte >> (7 - (offset & 7)) & 1
 
     def pieces(self) -> dict[bytes, bytes]:
-        """Return the pieces that make the same string without a base. They have no zeros that can be left out."""
+        """Return the whole string as pieces, without a base. Trailing zeros are omitted, except in the last piece."""
         starts = set(range(0, len(self._base) - self._base_at, BITMAP_PIECE_BYTES))
         if self._cells is not None:
             starts.update([_start_of(name) for name in self._cells if name >= PIECE])
@@ -117,7 +119,7 @@ class StringView:
 
 
 def is_union(cells: Cells) -> bool:
-    """Return whether a string has other cells than its base."""
+    """Return whether a string has cells other than its base."""
     count = len(cells)
     return count > 1 or (count == 1 and BASE not in cells)
 
@@ -146,7 +148,7 @@ def string_of(part: Part) -> bytes | None:
 
 
 def _united_registers(cell: Cell, base: Cell | None) -> bytes:
-    """Return the HyperLogLog that includes the values of a cell and a base. Damaged ones are left out."""
+    """Return the union of the HyperLogLogs in a cell and in a base. Damaged ones are left out."""
     values = [value[VERSION_BYTES:] for value in entries_of(cell)[0] + entries_of(base)[0]]
     if len(values) == 1:
         return values[0]
@@ -178,7 +180,7 @@ def _byte_at(value: bytes, place: int) -> int:
 
 
 def _name_at(place: int) -> bytes:
-    """Return the name of the piece that has a byte."""
+    """Return the name of the piece that holds the byte at this offset."""
     return PIECE + (place // BITMAP_PIECE_BYTES).to_bytes(4, "big")
 
 
@@ -195,11 +197,11 @@ def _start_of(name: bytes) -> int:
 
 
 def set_bit(part: Part, offset: int, bit: int, *, keeps_base: bool) -> None:
-    """Set or clear a bit, and make the string long enough for it. Without `keeps_base`, a base is divided."""
+    """Set or clear a bit, extending the string if needed. Without `keeps_base`, a base is first split into pieces."""
     cells, place, mask = part.cells, offset >> 3, 128 >> (offset & 7)
     base = cells.get(BASE)
     if base is not None and keeps_base:
-        # No piece can clear a bit of the base.
+        # Pieces are ORed with the base, so they cannot clear one of its bits.
         keeps_base = (
             isinstance(base, bytes)
             and len(cells) <= PIECES_ON_BASE_MAX
@@ -235,7 +237,7 @@ def _replace_cells(part: Part, values: dict[bytes, bytes]) -> None:
 
 
 def are_of_string(cells: dict[bytes, Cell]) -> bool:
-    """Return whether a string can have these cells. The caller has checked their entries."""
+    """Return whether these cells are valid for a string. The caller has checked their versions and totals."""
     for name, cell in cells.items():  # noqa: SIM110 - a generator would take longer than the check
         if name != BASE and not _is_of_union(name, cell):
             return False
