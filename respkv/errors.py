@@ -7,11 +7,49 @@ Other errors never reach a client.
 
 from __future__ import annotations
 
-from typing import Final
+import enum
+from typing import Final, Self
 
 NO_PIECES: Final = "bitmaps are plain strings in this key"
 """The reply to RESPKV PIECE, at which a restore sends the whole string."""
-NOTHING_DONE: Final = "; nothing was done"
+
+
+class Outcome(enum.Enum):
+    """What an error says about the effect of its command. Only this class has the words for that.
+
+    Between nodes an error is only bytes, so peers and clients depend on the exact words: never change or drop any.
+    Several members mean the same. A new error takes `NOTHING_DONE` or `MAY_TAKE_EFFECT`.
+    """
+
+    NOTHING_DONE = "{}; nothing was done", "nothing was done"
+    NOTHING_CHANGED = "{}; nothing was changed", "nothing was changed"
+    LEADER_DID_NOTHING = "{}, and did nothing", "did nothing"
+    PRIMARY_DID_NOTHING = "{}; the key's primary did nothing", "did nothing"
+    MAY_TAKE_EFFECT = "{}; it may still take effect", "still take effect"
+    COMMAND_MAY_TAKE_EFFECT = "{}; the command may still take effect", "still take effect"
+    LATER_WRITE_MAY_TAKE_EFFECT = "{}; this one may still take effect", "still take effect"
+    MAY_HAVE_TAKEN_EFFECT = "{}; the command may have taken effect", "taken effect"
+    ALL_OR_NONE = "{}; all of it or none of it takes effect", "takes effect"
+    IN_PART = "a part of the command may have taken effect, and the rest has failed: {}", "taken effect"
+    COMMAND_CARRIED_OUT = "the command was carried out, but {}", "was carried out, but"
+    TRANSACTION_CARRIED_OUT = "the transaction was carried out, but {}", "was carried out, but"
+
+    def __init__(self, template: str, phrase: str) -> None:
+        self.template = template
+        """The text of an error, with `{}` in place of its cause."""
+        self.words = template.format("")
+        """What is added to the cause."""
+        self.phrase = phrase
+        """The part of the words that marks an error as one of respkv, and not one that a script has made up."""
+
+
+NO_EFFECT: Final = (
+    Outcome.NOTHING_DONE,
+    Outcome.NOTHING_CHANGED,
+    Outcome.LEADER_DID_NOTHING,
+    Outcome.PRIMARY_DID_NOTHING,
+)
+"""The outcomes which promise that the command had no effect, so that it is safe to retry."""
 
 
 class RespkvError(Exception):
@@ -23,11 +61,25 @@ class ClientError(RespkvError):
 
     code = "ERR"
     text = ""
+    outcome: Outcome | None = None
+    """None if the text says nothing about the effect of the command. The code may still do so."""
 
-    def __init__(self, text: str = "", *, code: str = "") -> None:
-        super().__init__(text or self.text)
+    def __init__(self, text: str = "", *, code: str = "", outcome: Outcome | None = None, tail: str = "") -> None:
+        """The words of `outcome` are added to `text`. `tail` follows them, for example with advice."""
+        text = text or self.text
+        if outcome is not None:
+            self.outcome = outcome
+            text = outcome.template.format(text)
+        super().__init__(text + tail)
         if code:
             self.code = code
+
+    @classmethod
+    def quoting(cls, error: ClientError, *, prefix: str = "", code: str = "") -> Self:
+        """Return a new error with the text and the outcome of another, and by default with its code."""
+        quote = cls(prefix + str(error), code=code or error.code)
+        quote.outcome = error.outcome
+        return quote
 
     def reply(self) -> bytes:
         """Return the RESP error. Line breaks would split the reply, so they become blanks."""
@@ -44,8 +96,11 @@ def as_text(word: bytes) -> str:
 
 
 def error_from(reply: bytes) -> ClientError:
+    """Return the error of a reply, for example that of another node. Its outcome is read from its words."""
     code, _, text = as_text(reply[1:].rstrip(b"\r\n")).partition(" ")
-    return ClientError(text, code=code)
+    error = ClientError(text, code=code)
+    error.outcome = next((outcome for outcome in Outcome if outcome.words in text), None)
+    return error
 
 
 class SyntaxProblemError(ClientError):
@@ -152,7 +207,7 @@ class ConsistencyChangedError(OverloadedError):
     """A command has met a change of `dbN-consistency`."""
 
     def __init__(self) -> None:
-        super().__init__("the consistency of this database is being changed; nothing was done")
+        super().__init__("the consistency of this database is being changed", outcome=Outcome.NOTHING_DONE)
 
 
 class TransactionAbortedError(ClientError):
@@ -222,10 +277,10 @@ class ScriptRefusedError(ScriptEndedError):
     def __init__(self, refusal: RefusalError) -> None:
         """An error whose code does not say that nothing was done says so in its text."""
         super().__init__()
-        text = str(refusal)
-        if refusal.code == "ERR" and not text.endswith(NOTHING_DONE):
-            text = text.removesuffix(".") + NOTHING_DONE
-        self.text, self.code = text, refusal.code
+        if refusal.code == "ERR" and refusal.outcome is not Outcome.NOTHING_DONE:
+            self.refusal = RefusalError(str(refusal).removesuffix("."), outcome=Outcome.NOTHING_DONE)
+        else:
+            self.refusal = RefusalError.quoting(refusal)
 
 
 class NoMajorityError(RespkvError):

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 from respkv.engine.spec import Command
 from respkv.engine.table import all_entries
+from respkv.errors import Outcome
 from tools.generate_readme import ROOT
 
 ONLY_BETWEEN_NODES = {"NOTYET"}
@@ -35,6 +36,12 @@ def sources() -> list[str]:
     return [path.read_text() for path in paths if others.isdisjoint(path.relative_to(ROOT).parts)]
 
 
+def with_outcomes(code: str) -> str:
+    """Write out the words that an `Outcome` adds to the texts of errors."""
+    code = re.sub(r'"(.*)",\s+outcome=Outcome\.(\w+)', lambda found: Outcome[found[2]].template.format(found[1]), code)
+    return re.sub(r"\{Outcome\.(\w+)\.phrase\}", lambda found: Outcome[found[1]].phrase, code)
+
+
 def first_column_of_errors() -> str:
     return "".join(re.findall(r"^\|([^|]+)\|", (ROOT / "docs/errors.md").read_text(), re.MULTILINE))
 
@@ -46,7 +53,7 @@ def test_the_page_of_errors_has_exactly_the_words_that_clients_can_get() -> None
 
 
 def test_the_texts_on_the_page_of_errors_are_those_of_the_code() -> None:
-    code = "".join(sources())
+    code = with_outcomes("".join(sources()))
     quoted = [text for text in re.findall(r"`([^`]+)`", first_column_of_errors()) if " " in text]
     # The code fills in numbers and the name of a region, so only the words after the last of them can be found.
     assert quoted

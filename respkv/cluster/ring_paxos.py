@@ -28,7 +28,7 @@ import msgspec
 
 from respkv.cluster.advice import IF_GONE
 from respkv.cluster.state import ClusterState
-from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, QuorumTimeoutError
+from respkv.errors import ClientError, NoQuorumError, Outcome, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.placement.decoding import decode_ring
 from respkv.placement.ring import RECOVERY_LEAP, Ring
@@ -173,7 +173,9 @@ class RingPaxos:
         for _ in range(CHANGES_MAX):
             with contextlib.suppress(RingChangedError):
                 return (yield from self.choose(make(self._cluster.ring), lost=lost))
-        raise RingChangedError("the ring changes all the time; nothing was changed by this command")
+        raise RingChangedError(
+            "the ring changes all the time", outcome=Outcome.NOTHING_CHANGED, tail=" by this command"
+        )
 
     def choose(self, wanted: Ring, *, lost: frozenset[NodeId] = frozenset()) -> Steps:
         """Have a ring chosen as the next one. Returns OK, or raises a ClientError.
@@ -228,11 +230,13 @@ class RingPaxos:
         if copies and away:
             return CopiedVotersError(
                 f"the ring cannot change while {_names(away)} is away, because {_names(copies)} started with a copied "
-                f"directory and may have forgotten votes. Start all members. {IF_GONE}; nothing was changed"
+                f"directory and may have forgotten votes. Start all members. {IF_GONE}",
+                outcome=Outcome.NOTHING_CHANGED,
             )
         return NoQuorumError(
             f"{electorate.needed} of the {len(electorate.nodes)} nodes that choose the ring have to answer, "
-            "and fewer do; nothing was changed"
+            "and fewer do",
+            outcome=Outcome.NOTHING_CHANGED,
         )
 
     def _ask(self, voters: Sequence[NodeId], proposal: Proposal) -> Generator[Rpc, Any, dict[NodeId, Votes]]:

@@ -30,7 +30,7 @@ from respkv.cluster.members import MemberState, MemberView
 from respkv.cluster.ring_paxos import RingChangedError, RingPaxos
 from respkv.cluster.state import SAVE_S, ClusterState
 from respkv.config.founders import host_and_port
-from respkv.errors import ClientError, NotReadyError, OverloadedError, RefusalError
+from respkv.errors import ClientError, NotReadyError, Outcome, OverloadedError, RefusalError
 from respkv.formats import Feature
 from respkv.ids import NodeId
 from respkv.placement.ring import Ring
@@ -170,12 +170,12 @@ class Upgrades(formats.Features):
         deadline = self._cluster.turn.now + UNUSED_MARK_S
         while self._is_busy and self.in_use < number:
             if not (yield Until(lambda: not self._is_busy, deadline)):
-                raise OverloadedError(f"{needs}, and an earlier switch has not ended; nothing was done")
+                raise OverloadedError(f"{needs}, and an earlier switch has not ended", outcome=Outcome.NOTHING_DONE)
         if self.in_use < number:
             try:
                 yield from self._switch(number)
             except ClientError as error:
-                raise ClientError(f"{needs}, but {error}") from None
+                raise ClientError.quoting(error, prefix=f"{needs}, but ", code="ERR") from None
         # The routes follow the new ring only later in this turn, and the former ones lack the databases.
         yield Pause(self._cluster.turn.now)
         return OK
@@ -201,10 +201,10 @@ class Upgrades(formats.Features):
 
         if not is_known() and not (yield Until(is_known, cluster.turn.now + cluster.settings.request_timeout / 1000)):
             if not cluster.is_founded:
-                raise ClientError("this node belongs to no cluster yet; nothing was done")
+                raise ClientError("this node belongs to no cluster yet", outcome=Outcome.NOTHING_DONE)
             raise OverloadedError(
-                f"the other nodes may have switched to format {number}, and this one has not heard of it; "
-                "nothing was done"
+                f"the other nodes may have switched to format {number}, and this one has not heard of it",
+                outcome=Outcome.NOTHING_DONE,
             )
         return self.in_use >= number
 

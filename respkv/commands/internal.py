@@ -27,9 +27,9 @@ from respkv.engine.plans.transaction import TOO_LONG, has_changed
 from respkv.engine.spec import Command, KeyPositions, Where
 from respkv.engine.table import find, find_forwarded, find_with_subcommand
 from respkv.errors import (
-    NOTHING_DONE,
     ClientError,
     NotReadyError,
+    Outcome,
     OutOfMemoryError,
     RefusalError,
     TransactionAbortedError,
@@ -394,8 +394,8 @@ def _execute_lines(db: Keyspace, lines: list[list[bytes]], *, written_bytes_max:
         ):
             undo.run()
             raise ClientError(
-                f"the transaction would write more than {WRITTEN_BYTES_MAX >> 20} MiB beyond its own length; "
-                "nothing was done"
+                f"the transaction would write more than {WRITTEN_BYTES_MAX >> 20} MiB beyond its own length",
+                outcome=Outcome.NOTHING_DONE,
             )
         if undo is not None and writes:
             undo.check_sections()
@@ -432,7 +432,7 @@ def isolate(db: Keyspace, words: list[bytes]) -> bytes:
     end = 2 + int(words[1])
     token, milliseconds, step = words[end:]
     if step == COPY and (obstacle := why_not_copied(db, words[2:end])):
-        raise RefusalError(f"the script was ended because it took long{obstacle}{NOTHING_DONE}")
+        raise RefusalError(f"the script was ended because it took long{obstacle}", outcome=Outcome.NOTHING_DONE)
     reservations_in(db).isolate(words[2:end], token, seconds=int(milliseconds) / 1000)
     if step in {BUSY, BUSY_FUNCTION}:
         reservations_in(db).make_busy(words[2:end], is_function=step == BUSY_FUNCTION)

@@ -27,7 +27,7 @@ from respkv.coordinator.routes import Route
 from respkv.coordinator.tallies import NO_REPLICA, refusal
 from respkv.datatypes.collection import merge
 from respkv.datatypes.packed import value_in
-from respkv.errors import ClientError, NoQuorumError, OverloadedError, PeerProtocolError, QuorumTimeoutError
+from respkv.errors import ClientError, NoQuorumError, Outcome, OverloadedError, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.resp.writer import bulk, bulk_from
 from respkv.storage.load_queue import LoadQueue
@@ -491,7 +491,7 @@ class Reads:
             self._ask_missing(batch)
             if not batch.waiting.isdisjoint(batch.route.primary_set):
                 return
-            self._fail_missing(batch, NoQuorumError(NO_REPLICA))
+            self._fail_missing(batch, NoQuorumError(NO_REPLICA, outcome=Outcome.NOTHING_DONE))
         self._answer(batch)
 
     def _answer(self, batch: ReadBatch) -> None:

@@ -2,6 +2,8 @@
 
 Some commands run in several steps. A step that is refused says that nothing was done, but earlier steps may have taken
 effect. Clients retry a refused command, which would repeat those steps. So such a refusal becomes a TIMEOUT.
+
+A `ClientError` has its outcome as a value. A reply is only bytes, so it is searched for the words of `Outcome`.
 """
 
 from __future__ import annotations
@@ -9,15 +11,17 @@ from __future__ import annotations
 import re
 from typing import Final
 
-_CODES: Final = tuple(
-    b"-%b " % code for code in b"NOQUORUM BUSY OOM CLOCKSKEW TOOMANYSIBLINGS MOVED CLUSTERDOWN EXECABORT".split()
-)
-_WORDS: Final = re.compile(rb"[;,] (?:nothing was (?:done|changed)|(?:and|the key's primary) did nothing)")
-_ALL_OR_NONE: Final = b"; all of it or none of it takes effect"
-_OUTCOME: Final = re.compile(
-    rb"nothing was (?:done|changed)|did nothing|(?:still take|takes|taken) effect"
-    rb"|(?:got \d+|stored it|did not answer) in time|was carried out, but|reaches no other node"
-)
+from respkv.errors import NO_EFFECT, ClientError, Outcome
+
+_CODES: Final = ("NOQUORUM", "BUSY", "OOM", "CLOCKSKEW", "TOOMANYSIBLINGS", "MOVED", "CLUSTERDOWN", "EXECABORT")
+"""The codes which promise that nothing was done, whatever the text says."""
+_PREFIXES: Final = tuple(f"-{code} ".encode() for code in _CODES)
+_WORDS: Final = re.compile("|".join("[;,]" + re.escape(outcome.words[1:]) for outcome in NO_EFFECT).encode())
+_ALL_OR_NONE: Final = Outcome.ALL_OR_NONE.words.encode()
+_IN_PART: Final = b"-TIMEOUT " + Outcome.IN_PART.words.encode()
+_CAUSES: Final = r"(?:got \d+|stored it|did not answer) in time|reaches no other node"
+"""Matches the errors that state no outcome, such as the timeout of a read."""
+_FROM_RESPKV: Final = re.compile("|".join([*(re.escape(outcome.phrase) for outcome in Outcome), _CAUSES]).encode())
 """Each NOQUORUM, CLUSTERDOWN and TIMEOUT that respkv can give for a script has to match this."""
 
 
@@ -26,12 +30,12 @@ def is_from_respkv(error: bytes) -> bool:
 
     A leader sends both as the same kind of reply, so only the words tell them apart.
     """
-    return _OUTCOME.search(error) is not None
+    return _FROM_RESPKV.search(error) is not None
 
 
 def denies_effect(reply: bytes) -> bool:
     """Return whether a reply is an error that says, by its code or in words, that nothing was done."""
-    return reply.startswith(_CODES) or (reply.startswith(b"-") and _WORDS.search(reply) is not None)
+    return reply.startswith(_PREFIXES) or (reply.startswith(b"-") and _WORDS.search(reply) is not None)
 
 
 def may_have_effect(error: bytes) -> bool:
@@ -47,9 +51,24 @@ def promises_all_or_none(error: bytes) -> bool:
 def in_part(error: bytes) -> bytes:
     """Return the reply to a command that has failed after some of its steps may have taken effect."""
     reason = _WORDS.sub(b"", error[1:].removeprefix(b"TIMEOUT ")).replace(_ALL_OR_NONE, b"")
-    return b"-TIMEOUT a part of the command may have taken effect, and the rest has failed: " + reason
+    return _IN_PART + reason
 
 
 def after_effect(reply: bytes) -> bytes:
     """Return the reply of a step that follows one with an effect. A refusal becomes a TIMEOUT."""
     return in_part(reply) if denies_effect(reply) else reply
+
+
+def error_denies_effect(error: ClientError) -> bool:
+    """Return whether an error says, by its code or its outcome, that nothing was done."""
+    return error.code in _CODES or error.outcome in NO_EFFECT
+
+
+def error_may_have_effect(error: ClientError) -> bool:
+    """Return whether a single command that has raised this error may take effect nevertheless."""
+    return error.code == "TIMEOUT" and not error_denies_effect(error)
+
+
+def error_after_effect(error: ClientError) -> bytes:
+    """Return the reply for an error that is raised after a step with an effect. A refusal becomes a TIMEOUT."""
+    return in_part(error.reply()) if error_denies_effect(error) else error.reply()

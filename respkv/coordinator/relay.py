@@ -20,7 +20,7 @@ from respkv.coordinator.batches import WriteBatch
 from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.coordinator.fallbacks import Fallbacks
 from respkv.coordinator.route_table import RouteTable
-from respkv.errors import NoQuorumError
+from respkv.errors import NoQuorumError, Outcome
 from respkv.ids import NodeId
 from respkv.storage.hints import HintBook
 from respkv.storage.store import Store
@@ -92,7 +92,7 @@ class Relay:
         table = self.table
         up = 1 + len(table.far_regions - table.away_regions)
         if up < regions:
-            raise NoQuorumError(f"write needs {regions} regions, {up} can answer; nothing was done")
+            raise NoQuorumError(f"write needs {regions} regions, {up} can answer", outcome=Outcome.NOTHING_DONE)
 
     # --- Sending.
 

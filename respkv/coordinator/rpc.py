@@ -14,7 +14,7 @@ import msgspec
 
 from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.coordinator.request_stats import RequestStats
-from respkv.errors import OverloadedError, PeerProtocolError, QuorumTimeoutError, RpcFailedError
+from respkv.errors import Outcome, OverloadedError, PeerProtocolError, QuorumTimeoutError, RpcFailedError
 from respkv.ids import NodeId
 from respkv.transport import codec, frames
 from respkv.transport.steps import Rpc, RpcRequest
@@ -22,13 +22,17 @@ from respkv.transport.turn import Turn
 
 OnAnswer = Callable[[NodeId, Any], None]
 
-TIMED_OUT: Final = b"-TIMEOUT the key's leader did not answer in time; the command may still take effect\r\n"
-TOO_LATE: Final = b"-TIMEOUT the command was on its way for too long; the key's primary did nothing\r\n"
+TIMED_OUT: Final = QuorumTimeoutError(
+    "the key's leader did not answer in time", outcome=Outcome.COMMAND_MAY_TAKE_EFFECT
+).reply()
+TOO_LATE: Final = QuorumTimeoutError(
+    "the command was on its way for too long", outcome=Outcome.PRIMARY_DID_NOTHING
+).reply()
 _TOO_LONG = OverloadedError(
-    "the command is too long to be sent to another node (peer-queue-limit); nothing was done"
+    "the command is too long to be sent to another node (peer-queue-limit)", outcome=Outcome.NOTHING_DONE
 ).reply()
 _TOO_LONG_RESULT = QuorumTimeoutError(
-    "the command was carried out, but its reply is too long to be sent (peer-queue-limit)"
+    "its reply is too long to be sent (peer-queue-limit)", outcome=Outcome.COMMAND_CARRIED_OUT
 ).reply()
 _decode_request: Final = codec.decoder(tuple[bytes, bytes])
 _encode: Final = msgspec.msgpack.Encoder().encode

@@ -13,11 +13,11 @@ from collections.abc import Iterable
 
 from respkv.config.quorums import Quorums
 from respkv.coordinator.routes import Route
-from respkv.errors import NoQuorumError, QuorumTimeoutError
+from respkv.errors import NoQuorumError, Outcome, QuorumTimeoutError
 from respkv.ids import NodeId
 
 NOTHING = Quorums(0, 0, 0, 0, 0)
-NO_REPLICA = "no replica of this key can be reached; nothing was done"
+NO_REPLICA = "no replica of this key can be reached"
 
 
 class WriteTally:
@@ -97,13 +97,14 @@ class WriteTally:
         needed, answered = max(self.quorum.w, 1), self.acks
         if answered >= needed and self.far_acks < self.quorum.regions - 1:
             return QuorumTimeoutError(
-                f"write needed {self.quorum.regions} regions, got {1 + self.far_acks} in time; it may still take effect"
+                f"write needed {self.quorum.regions} regions, got {1 + self.far_acks} in time",
+                outcome=Outcome.MAY_TAKE_EFFECT,
             )
         if self.outstanding:
             answered = min(answered, needed - 1)
         return QuorumTimeoutError(
-            f"write needed {needed} acknowledgements, got {answered} in time (hinted {hinted}); "
-            "it may still take effect"
+            f"write needed {needed} acknowledgements, got {answered} in time (hinted {hinted})",
+            outcome=Outcome.MAY_TAKE_EFFECT,
         )
 
 
@@ -151,9 +152,13 @@ def refusal(kind: str, route: Route, *, needed: int, up: int, primaries_needed: 
     """Return the error for too few live replicas. `kind` is "read" or "write"."""
     if not route.quorum.n:
         if route.region:
-            return NoQuorumError(f"region {route.region} has no copy of the data at present; nothing was done")
-        return NoQuorumError("this node belongs to no cluster yet (RESPKV STATUS says why); nothing was done")
+            return NoQuorumError(
+                f"region {route.region} has no copy of the data at present", outcome=Outcome.NOTHING_DONE
+            )
+        return NoQuorumError(
+            "this node belongs to no cluster yet (RESPKV STATUS says why)", outcome=Outcome.NOTHING_DONE
+        )
     text = f"{kind} needs {needed} replicas, {up} can answer"
     if primaries_needed:
         text += f" (primaries: needs {primaries_needed}, up {route.primaries_up})"
-    return NoQuorumError(text + "; nothing was done")
+    return NoQuorumError(text, outcome=Outcome.NOTHING_DONE)

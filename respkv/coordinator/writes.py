@@ -29,7 +29,7 @@ from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.routes import Route
 from respkv.coordinator.tallies import NOTHING, refusal
 from respkv.databases import database_of
-from respkv.errors import ClockSkewError, ConsistencyChangedError, OverloadedError, PeerProtocolError
+from respkv.errors import ClockSkewError, ConsistencyChangedError, Outcome, OverloadedError, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.keyspace.actor import LocalActor
 from respkv.resp.writer import OK
@@ -304,7 +304,7 @@ class Writes:
 
     def _check(self, route: Route, quorum: Quorums, *, is_deletion: bool = False) -> None:
         if self.disabled and route.local_write and not (is_deletion and self.takes_deletions):
-            raise OverloadedError(f"{self.disabled}; nothing was done")
+            raise OverloadedError(self.disabled, outcome=Outcome.NOTHING_DONE)
         if self._skew_ms is not None:
             msg = f"this node's clock differs by {self._skew_ms} ms from the median of its peers, so it refuses writes"
             raise ClockSkewError(msg)

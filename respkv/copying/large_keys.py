@@ -23,7 +23,7 @@ from respkv.copying.reporter import Reporter
 from respkv.copying.spools import Element
 from respkv.copying.tally import Tally, show_keys
 from respkv.datatypes.kinds.base import Kind
-from respkv.errors import NO_PIECES, NOTHING_DONE
+from respkv.errors import NO_PIECES, Outcome
 
 WORK_MAX: Final = 1 << 20
 """What the commands of one round trip may cost a node: about 10 ms. The unit is the work for a byte of a value."""
@@ -134,7 +134,8 @@ class LargeKeys:
                     self._need([b"PEXPIREAT" if self._is_expiry_absolute else b"PEXPIRE", key, expiry])
             except LeftOutError as error:
                 # The refusal is about one piece. The key itself was replaced.
-                reason = str(error).removesuffix(NOTHING_DONE) + ("" if self._delete(key) else f"; {self._part_left}")
+                reason = str(error).removesuffix(Outcome.NOTHING_DONE.words)
+                reason += "" if self._delete(key) else f"; {self._part_left}"
                 if is_interrupted():
                     self._reporter.complain(f"{show_keys([key], 1)} is missing: {reason}")
                 raise type(error)(reason) from None

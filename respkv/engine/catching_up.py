@@ -25,7 +25,7 @@ from typing import Any, Final
 from respkv.background.local_node import LocalNode
 from respkv.coordinator.comparisons import Inequality
 from respkv.engine.forwarding import Forwarding
-from respkv.errors import QuorumTimeoutError
+from respkv.errors import Outcome, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.leader.batching import CommandBatch
 from respkv.leader.executor import Executor
@@ -43,7 +43,7 @@ FAR_BEHIND_S: Final = 5.0
 DISPENSABLE_SHARE: Final = 4
 """Commands wait at most `request-timeout` divided by this for a replica that the read quorum does not need (rule 4)."""
 _RESERVING: Final = frozenset((RESERVE, MOVE, ISOLATE, INSIDE, RELEASE))
-_NOT_SENT: Final = "a replica did not send what it knows of a large collection; nothing was done"
+_NOT_SENT: Final = "a replica did not send what it knows of a large collection"
 
 
 class CatchingUp:
@@ -144,7 +144,7 @@ class CatchingUp:
         deputy = self._deputy(batch, ahead)
         if deputy is None:
             self.repair(ahead)
-            self._executor.fail(batch, QuorumTimeoutError(_NOT_SENT))
+            self._executor.fail(batch, QuorumTimeoutError(_NOT_SENT, outcome=Outcome.NOTHING_DONE))
         elif own := list(takewhile(lambda job: ahead.keys().isdisjoint(job.keys), batch.jobs)):
             self._executor.resume(batch.keep_first(len(own)))
             self._executor.load_and_ask(batch)
@@ -195,7 +195,7 @@ class CatchingUp:
             is_free = job.words[0] != WAIT and not _reserves(job) and not any(map(waits.concern, job.keys))
             return is_free or not ahead.keys().isdisjoint(job.keys)
 
-        waits.give_up(batch.take_late(self._turn.now), QuorumTimeoutError(_NOT_SENT))
+        waits.give_up(batch.take_late(self._turn.now), QuorumTimeoutError(_NOT_SENT, outcome=Outcome.NOTHING_DONE))
         executor.resume(batch.keep_first(len(list(takewhile(is_passed, batch.jobs)))))
         jobs: list[Job] = []
         postponed: list[Job] = []

@@ -30,7 +30,7 @@ from respkv.engine.client import Client
 from respkv.engine.effects import has_effect
 from respkv.engine.spec import Command
 from respkv.engine.table import find_forwarded
-from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, QuorumTimeoutError
+from respkv.errors import ClientError, NoQuorumError, Outcome, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.leader.blocked import WAIT_MAX_S
 from respkv.leader.executor import Executor
@@ -176,9 +176,9 @@ class Forwarding:
             job.hops_count += 1
             job.held_since = job.held_since or job.write_by - timeout_s
             if now >= job.write_by:
-                job.fail(QuorumTimeoutError("the key's leader took too long, and did nothing"))
+                job.fail(QuorumTimeoutError("the key's leader took too long", outcome=Outcome.LEADER_DID_NOTHING))
             elif job.hops_count >= HOPS_MAX:
-                job.fail(NoQuorumError("the leader of the key has changed too often; nothing was done"))
+                job.fail(NoQuorumError("the leader of the key has changed too often", outcome=Outcome.NOTHING_DONE))
             else:
                 self.run(job)
 
@@ -291,7 +291,7 @@ class Forwarding:
         held, self._held, self._held_since = self._held, [], math.inf
         for job in held:
             if job.held_since + self._patience_s() <= self._turn.now:
-                job.fail(NoQuorumError("the key's leader has been silent for too long; nothing was done"))
+                job.fail(NoQuorumError("the key's leader has been silent for too long", outcome=Outcome.NOTHING_DONE))
             else:
                 self.run(job)
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 import random
 
 from respkv.config.settings import Settings
-from respkv.errors import NoQuorumError, RefusalError
+from respkv.errors import NoQuorumError, Outcome, RefusalError
 from respkv.ids import new_actor
 from respkv.storage.store import Store
 from respkv.transport.bounds import siblings_bytes_max
@@ -70,7 +70,9 @@ class LocalActor:
         store, clock = self._store, self._clock
         partition = store.partition(key)
         if not self.is_written_here[partition]:
-            raise NoQuorumError("this node holds no copy of the key, as it sees the cluster now; nothing was done")
+            raise NoQuorumError(
+                "this node holds no copy of the key, as it sees the cluster now", outcome=Outcome.NOTHING_DONE
+            )
         if store.needs_new_actor(partition):
             self.renew_actor()
         held = store.get(key)
@@ -93,4 +95,6 @@ class LocalActor:
 
 def _too_many_siblings(limit: str) -> RefusalError:
     """Return the error for a key that has reached a limit, such as "100 siblings (max-siblings)"."""
-    return RefusalError(f"the key has {limit}: read it, or RESPKV RESOLVE it; nothing was done", code="TOOMANYSIBLINGS")
+    return RefusalError(
+        f"the key has {limit}: read it, or RESPKV RESOLVE it", outcome=Outcome.NOTHING_DONE, code="TOOMANYSIBLINGS"
+    )

@@ -7,7 +7,7 @@ from typing import Final
 
 from respkv.config.settings import Settings
 from respkv.datatypes.elements import sections
-from respkv.errors import ClientError, RefusalError
+from respkv.errors import ClientError, Outcome, RefusalError
 from respkv.resp.budget import Budget
 
 BULK_BYTES_MAX: Final = 512 << 20
@@ -15,7 +15,7 @@ BUDGET_BYTES_MIN: Final = 64 << 20
 """A low limit on unread replies must not refuse commands whose results stay in the node."""
 WRITTEN_BYTES_MAX: Final = 256 << 20
 """All that a script or a transaction writes and publishes waits in memory until it has ended."""
-TOO_MUCH: Final = "the reply or result would take more memory than client-output-buffer-limit allows; nothing was done"
+TOO_MUCH: Final = "the reply or result would take more memory than client-output-buffer-limit allows"
 GATHERED_BYTES_MIN: Final = 16 << 20
 """A command may gather this much of a collection however low `maxmemory` is."""
 FEW_ELEMENTS_MAX: Final = 256
@@ -76,6 +76,6 @@ class Limits:
         if size > self.bulk_bytes_max:
             raise ClientError(error) if size > BULK_BYTES_MAX else RefusalError(error)
 
-    def budget(self, error: str = TOO_MUCH) -> Budget:
+    def budget(self, error: str = TOO_MUCH, outcome: Outcome | None = Outcome.NOTHING_DONE) -> Budget:
         """Return the budget for one command."""
-        return Budget(max(self.reply_bytes_max, BUDGET_BYTES_MIN), error)
+        return Budget(max(self.reply_bytes_max, BUDGET_BYTES_MIN), error, outcome)

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import WriteBatch
 from respkv.coordinator.routes import Route
-from respkv.errors import ClientError, QuorumTimeoutError
+from respkv.errors import ClientError, Outcome, QuorumTimeoutError
 from respkv.keyspace.events import Event, Message
 from respkv.leader.jobs import NO_ITEMS, Job
 from respkv.leader.summaries import EqualKeys
@@ -225,7 +225,9 @@ class CommandBatch:
         A command still fails if an earlier write of one of its keys has missed its quorum.
         """
         if self._doubtful and (unsure := [job for job in self.jobs if not self._doubtful.isdisjoint(job.keys)]):
-            error = QuorumTimeoutError("an earlier write of the key has too few copies; this one may still take effect")
+            error = QuorumTimeoutError(
+                "an earlier write of the key has too few copies", outcome=Outcome.LATER_WRITE_MAY_TAKE_EFFECT
+            )
             self._end(unsure, error)
         self._writes_left -= 1
         if self._writes_left > 0:

@@ -37,7 +37,7 @@ import msgspec
 from respkv.databases import is_linearizable
 from respkv.datatypes.kinds.streams import STREAM_KIND
 from respkv.datatypes.types.consumer_groups import Group
-from respkv.errors import BusyScriptError, ClientError, QuorumTimeoutError
+from respkv.errors import BusyScriptError, ClientError, Outcome, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.internal_names import (
@@ -71,7 +71,9 @@ COLLECT_S: Final = 0.4
 """How long a leader waits for retried waits that may still be in transit."""
 CLAIM_S: Final = 1.0
 """How long after the deadline of a long script its reservation can still be claimed (rule 7)."""
-_RESERVED: Final = QuorumTimeoutError("another command or a script has reserved the key for too long; nothing was done")
+_RESERVED: Final = QuorumTimeoutError(
+    "another command or a script has reserved the key for too long", outcome=Outcome.NOTHING_DONE
+)
 
 
 def _has_failed(job: Job) -> bool:

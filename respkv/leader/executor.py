@@ -43,6 +43,7 @@ from respkv.errors import (
     NoQuorumError,
     NoScriptError,
     NotReadyError,
+    Outcome,
     OutOfMemoryError,
     OverloadedError,
     QuorumTimeoutError,
@@ -305,7 +306,7 @@ class Executor(BatchRunner):
             self._writes.check_partition(partition, job.quorum, is_deletion=self._is_exempt(job))
         queue = self._queues[partition]
         if len(queue.waiting) >= WAITING_MAX:
-            raise OverloadedError("too many commands wait for this key; nothing was done")
+            raise OverloadedError("too many commands wait for this key", outcome=Outcome.NOTHING_DONE)
         queue.waiting.append(job)
         self._ask_soon(queue)
 
@@ -539,7 +540,9 @@ class Executor(BatchRunner):
 
     def _end_late(self, batch: CommandBatch) -> None:
         if late := batch.take_late(self._turn.now):
-            self.waits.give_up(late, QuorumTimeoutError("the key's leader took too long, and did nothing"))
+            self.waits.give_up(
+                late, QuorumTimeoutError("the key's leader took too long", outcome=Outcome.LEADER_DID_NOTHING)
+            )
 
     def answered(self, batch: CommandBatch, found: list[bytes]) -> None:
         """Run a batch once its keys are in memory. They may have left it while the replicas were asked."""
@@ -657,7 +660,7 @@ class Executor(BatchRunner):
         """
         keyspace = self.keyspace
         if keyspace.has_fragments and any(is_collection(self._store.get(key)) for key in job.keys):
-            job.refuse(NoQuorumError(NO_REPLICA))
+            job.refuse(NoQuorumError(NO_REPLICA, outcome=Outcome.NOTHING_DONE))
         elif job.words[0] == WAIT and self._leaders[job.partition] != self._me and job.hops_count < HOPS_MAX:
             job.reply = ELSEWHERE
         elif not ((self.reservations.is_followed or job.words[0] == WAIT) and self.waits.holds(job)):
@@ -672,7 +675,9 @@ class Executor(BatchRunner):
                 if needed.keys and not keyspace.rules.is_linearizable:
                     self._summaries.note_restart(job)
                 if keyspace.rules.is_linearizable and job.restarts_left <= -FURTHER_RESTARTS:
-                    job.refuse(ClientError("each time the command ran, it used further keys; nothing was done"))
+                    job.refuse(
+                        ClientError("each time the command ran, it used further keys", outcome=Outcome.NOTHING_DONE)
+                    )
                     return True
                 if not needed.keys and not needed.script:
                     self._resting_turn = self._turn.number

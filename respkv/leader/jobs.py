@@ -6,7 +6,7 @@ import math
 from typing import Any, Final
 
 from respkv.config.quorums import Quorums
-from respkv.errors import ClientError
+from respkv.errors import ClientError, Outcome
 from respkv.ids import NodeId
 from respkv.keyspace.events import Event, Message
 from respkv.keyspace.keyspace import Run
@@ -27,8 +27,8 @@ which the leader and each replica write in one turn."""
 HOPS_MAX: Final = 3
 """How often a command is forwarded while nodes disagree about the leader. The last node runs it or refuses it."""
 _TOO_LONG: Final = ClientError(
-    "the command was carried out, but the replies of its pipeline are longer than client-output-buffer-limit allows; "
-    "read less at a time"
+    "the replies of its pipeline are longer than client-output-buffer-limit allows; read less at a time",
+    outcome=Outcome.COMMAND_CARRIED_OUT,
 ).reply()
 _DELETIONS: Final = frozenset((b"DEL", b"UNLINK", b"DELEX", b"DELIFEQ", b"@EXPIRED", b"@EVICT"))
 

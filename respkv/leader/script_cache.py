@@ -107,7 +107,7 @@ class ScriptThread:
         return [word[:SHOWN_MAX] for word in self.words[:SHOWN_MAX]]
 
     def kill(self, *, reason: str = "") -> None:
-        """End the script.
+        """End the script. A `reason` becomes its error, which says that nothing was done.
 
         Nobody waits for its thread: a single call of a function like `string.find` can take minutes.
         """

@@ -39,7 +39,7 @@ from respkv.consensus.proposer import Learning, Proposer
 from respkv.consensus.rounds import Rounds
 from respkv.coordinator.route_table import RouteTable
 from respkv.databases import is_shard, key_of_group, name_of_group
-from respkv.errors import ClientError, NoMajorityError, NoQuorumError, OverloadedError, QuorumTimeoutError
+from respkv.errors import ClientError, NoMajorityError, NoQuorumError, Outcome, OverloadedError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.leader.batching import CommandBatch
 from respkv.leader.executor import Executor
@@ -74,13 +74,18 @@ SYNCS_MAX: Final = 3
 """How often a batch fetches the collections that it lacks. No leader writes meanwhile, so one sync is enough unless
 different replicas answer the next time."""
 
-NO_MAJORITY: Final = NoQuorumError("no majority of the replicas of this database follows its leader; nothing was done")
-UNDECIDED: Final = QuorumTimeoutError(
-    "no majority of the replicas has confirmed the write in time; all of it or none of it takes effect"
+NO_MAJORITY: Final = NoQuorumError(
+    "no majority of the replicas of this database follows its leader", outcome=Outcome.NOTHING_DONE
 )
-_NOT_SENT: Final = NoQuorumError("the leader has not got a large collection from the others yet; nothing was done")
+UNDECIDED: Final = QuorumTimeoutError(
+    "no majority of the replicas has confirmed the write in time", outcome=Outcome.ALL_OR_NONE
+)
+_NOT_SENT: Final = NoQuorumError(
+    "the leader has not got a large collection from the others yet", outcome=Outcome.NOTHING_DONE
+)
 _TOO_LONG: Final = ClientError(
-    "the write is too long for a linearizable database (proto-max-bulk-len, peer-queue-limit); nothing was done"
+    "the write is too long for a linearizable database (proto-max-bulk-len, peer-queue-limit)",
+    outcome=Outcome.NOTHING_DONE,
 )
 
 
@@ -397,7 +402,9 @@ class _Leadership:
             batch.keep_only([job for job in batch.jobs if not job.is_write or is_deletion(job.words)])
             for job in adding:
                 job.has_replaced = False
-                job.fail(OverloadedError(f"too few replicas store writes: {min(reasons)}; nothing was done"))
+                job.fail(
+                    OverloadedError(f"too few replicas store writes: {min(reasons)}", outcome=Outcome.NOTHING_DONE)
+                )
             raise NoMajorityError(was_stored=False)
 
     def _rehearse(self, batch: CommandBatch) -> Write | None:

@@ -22,7 +22,7 @@ from respkv import formats
 from respkv.background.local_node import LocalNode
 from respkv.cluster.published import machines_of
 from respkv.cluster.ring_paxos import CHANGES_MAX, RingChangedError, RingPaxos
-from respkv.errors import ClientError, QuorumTimeoutError
+from respkv.errors import ClientError, Outcome, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.linearizable.closings import CLOSE, CLOSED_S, Action, Closing, Holding
 from respkv.placement.ring import Ring
@@ -153,7 +153,7 @@ class Change:
                 "releases can lose a write that is under way"
             )
         if any(each.epoch > self._epoch for each in answers.values()):
-            raise RingChangedError("the ring has changed meanwhile, so try again; nothing was changed")
+            raise RingChangedError("the ring has changed meanwhile, so try again", outcome=Outcome.NOTHING_CHANGED)
         if opened := [node for node, each in answers.items() if not each.is_closed]:
             raise _unchanged(f"{_names(opened)} restarted meanwhile, or waited too long for this node, so try again")
         return answers
@@ -232,4 +232,4 @@ def _names(nodes: Iterable[NodeId]) -> str:
 
 
 def _unchanged(reason: str) -> ClientError:
-    return ClientError(f"{reason}; nothing was changed")
+    return ClientError(reason, outcome=Outcome.NOTHING_CHANGED)

@@ -209,7 +209,7 @@ class Stopping:
     def _kill_scripts(self, *, older_than_s: float) -> None:
         for run in list(self._executor.host.scripts.running):
             if self._turn.now - run.started >= older_than_s:
-                run.kill(reason="the script was ended because its node is stopping; nothing was done")
+                run.kill(reason="the script was ended because its node is stopping")
 
     def _log(self, text: str) -> None:
         self._turn.events.append(("notice", text))

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, TypeVar
 
-from respkv.errors import RefusalError
+from respkv.errors import Outcome, RefusalError
 
 Name = TypeVar("Name")
 PART_BYTES: Final = 128
@@ -23,17 +23,18 @@ bound their number."""
 class Budget:
     """The bytes that one command may still take."""
 
-    __slots__ = ("_error", "left_bytes")
+    __slots__ = ("_error", "_outcome", "left_bytes")
 
-    def __init__(self, bytes_max: int, error: str) -> None:
-        """`error` is the text of the RefusalError that all methods raise once the budget is exceeded."""
+    def __init__(self, bytes_max: int, error: str, outcome: Outcome | None = None) -> None:
+        """`error` and `outcome` are for the RefusalError that all methods raise once the budget is exceeded."""
         self.left_bytes = bytes_max
         self._error = error
+        self._outcome = outcome
 
     def spend(self, size: int) -> None:
         self.left_bytes -= size
         if self.left_bytes < 0:
-            raise RefusalError(self._error)
+            raise RefusalError(self._error, outcome=self._outcome)
 
     def keep(self, part: bytes) -> bytes:
         """Count a part, and return it."""

@@ -117,7 +117,7 @@ def test_a_command_that_multiplies_a_value_is_refused_and_changes_nothing(nodes:
     before = state(client)
     for name, words in REFUSED.items():
         with little_memory():
-            assert limits.TOO_MUCH in str(client(*words)), name
+            assert f"{limits.TOO_MUCH}; nothing was done" in str(client(*words)), name
         assert state(client) == before, name
 
 
@@ -150,7 +150,7 @@ def test_values_of_other_nodes_are_gathered_up_to_the_limit() -> None:
         ["BITOP", "OR", "{k}d", *keys],
         ["SORT", "{k}numbers", "BY", "key*", "ALPHA", "STORE", "{k}d"],
     ):
-        assert limits.TOO_MUCH in str(client(*words))
+        assert f"{limits.TOO_MUCH}; nothing was done" in str(client(*words))
     assert client("GET", "{k}d") == b"old"
     assert client("EXISTS", *keys) == len(keys)
     assert client("MGET", *keys[:20]) == [VALUE] * 20

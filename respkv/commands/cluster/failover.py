@@ -10,7 +10,7 @@ from respkv import formats
 from respkv.coordinator.route_table import ranked_partitions
 from respkv.databases import DATABASES
 from respkv.engine.context import Context
-from respkv.errors import ClientError, QuorumTimeoutError
+from respkv.errors import ClientError, Outcome, QuorumTimeoutError
 from respkv.transport.rpc_methods import RAW, RpcMethod, packed
 from respkv.transport.steps import Steps
 
@@ -25,9 +25,9 @@ def move_leader(context: Context, database: int) -> Steps:
     """Move the leader of a database in this region, or the only leader of a linearizable one."""
     table = context.coordinator.table
     if not table.ring.epoch:
-        raise ClientError("this node belongs to no cluster yet; nothing was done")
+        raise ClientError("this node belongs to no cluster yet", outcome=Outcome.NOTHING_DONE)
     if not context.upgrades.is_read_by_all(formats.FAILOVERS):
-        raise ClientError("a failover needs all nodes to be upgraded (see respkv status); nothing was done")
+        raise ClientError("a failover needs all nodes to be upgraded (see respkv status)", outcome=Outcome.NOTHING_DONE)
     # In an older format the databases have no replicas yet, and all names stand for the leader of database 0.
     database = database if table.ring.together_count else 0
     partition = ranked_partitions(table.ring, database)[0]

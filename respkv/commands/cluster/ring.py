@@ -21,7 +21,7 @@ from respkv.commands.cluster.sharing import describe_sharing
 from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, founder_problem, host_and_port
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
-from respkv.errors import ClientError, OverloadedError, SyntaxProblemError
+from respkv.errors import ClientError, Outcome, OverloadedError, SyntaxProblemError
 from respkv.ids import NodeId
 from respkv.placement.machines import can_be_mended
 from respkv.placement.planning import copies_problem, next_counts, wanted_counts
@@ -45,7 +45,7 @@ def respkv_leave(request: Request) -> Steps:
     nodes = find_nodes(context, names)
     if (regions := _regions_among(ring, names)) and all(each.node in nodes for each in ring.members if each.weight):
         raise ClientError(
-            f"region {regions[-1]} is the last one, and no other could take its data; nothing was changed"
+            f"region {regions[-1]} is the last one, and no other could take its data", outcome=Outcome.NOTHING_CHANGED
         )
     return _change(context, dict.fromkeys(nodes, 0), options)
 
@@ -179,11 +179,8 @@ def _change(context: Context, weights: Mapping[NodeId, int], options: Sequence[b
             raise OverloadedError("partitions are moving already; wait, or use RESPKV CANCEL")
         changed = present.with_weights(weights)
         if not any(member.weight for member in changed.members):
-            msg = (
-                "no node would be left; nothing was changed. If others were told to leave before, "
-                "RESPKV CANCEL lets them stay"
-            )
-            raise ClientError(msg)
+            advice = ". If others were told to leave before, RESPKV CANCEL lets them stay"
+            raise ClientError("no node would be left", outcome=Outcome.NOTHING_CHANGED, tail=advice)
         return changed
 
     ring = context.cluster.ring
@@ -197,7 +194,8 @@ def _change(context: Context, weights: Mapping[NodeId, int], options: Sequence[b
             epoch = parse_integer(number)
             if epoch != ring.epoch:
                 raise ClientError(
-                    f"the ring is now of epoch {ring.epoch}, and the plan was for {epoch}; nothing was changed"
+                    f"the ring is now of epoch {ring.epoch}, and the plan was for {epoch}",
+                    outcome=Outcome.NOTHING_CHANGED,
                 )
         case []:
             pass
@@ -213,7 +211,7 @@ def _mend(context: Context, present: Ring, wanted: Ring) -> Steps:
     A ring cannot say that this is due, so this node plans the change instead of the one that decides about the others.
     """
     if problem := copies_problem(present.members, context.settings.replication_factor):
-        raise ClientError(f"{problem}; nothing was changed")
+        raise ClientError(problem, outcome=Outcome.NOTHING_CHANGED)
     if waiting := unready(present, context.membership, context.live.usable()):
         names = ", ".join(node[:8] for node in waiting)
         raise OverloadedError(f"no partitions move while nodes are away or delete old copies ({names}); try again")

@@ -23,7 +23,7 @@ from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.cross_partition import run_across
 from respkv.engine.spec import READ, WRITE, Command, KeyPositions, Where
 from respkv.engine.uses import with_no_touch
-from respkv.errors import ClientError, CrossSlotError, NotReadyError, RefusalError
+from respkv.errors import ClientError, CrossSlotError, NotReadyError, Outcome, RefusalError
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.host import scripts_in, unchecked
 from respkv.leader.notifications import KeyEvents
@@ -39,7 +39,7 @@ _SORT = f"key [BY pattern:pattern] {_LIMIT} [GET pattern:pattern ...] [ASC | DES
 _IN_PARTS: Final = "LRANGE, SSCAN or ZRANGE to read it in parts"
 _OTHER_SLOT: Final = (
     "Keys in request don't hash to the same slot. Database 0 is linearizable, so the patterns of BY and GET need the "
-    "{hash tag} of the sorted key before their *, as in SORT {user1}:cart BY {user1}:price:*; nothing was done"
+    "{hash tag} of the sorted key before their *, as in SORT {user1}:cart BY {user1}:price:*"
 )
 _OPTIONS: Final = {b"ASC": 0, b"DESC": 0, b"ALPHA": 0, b"LIMIT": 2, b"BY": 1, b"GET": 1}
 
@@ -101,7 +101,7 @@ def _check_slots(words: list[bytes]) -> None:
         fixed, star, _ = pattern.partition(b"*")
         tag, end, _ = fixed.partition(b"{")[2].partition(b"}")
         if star and not (tag and end and key_slot(fixed) == slot):
-            raise RefusalError(_OTHER_SLOT, code=CrossSlotError.code)
+            raise RefusalError(_OTHER_SLOT, code=CrossSlotError.code, outcome=Outcome.NOTHING_DONE)
 
 
 def _across(request: Request, command: Command) -> Steps:
@@ -133,7 +133,9 @@ def _require_further_keys(db: Keyspace, words: list[bytes]) -> None:
         raise NotReadyError(keys=further)
     if not db.has_loaded(further):
         db.withdraw(further)
-        raise RefusalError("the keys that SORT reads keep changing, and are not in memory; nothing was done")
+        raise RefusalError(
+            "the keys that SORT reads keep changing, and are not in memory", outcome=Outcome.NOTHING_DONE
+        )
 
 
 @write_command(

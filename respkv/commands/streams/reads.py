@@ -30,7 +30,6 @@ from respkv.engine.plans.cross_partition import lead_or_raise, new_token, raise_
 from respkv.engine.spec import READ, Command, KeyPositions
 from respkv.errors import ClientError, SyntaxProblemError, as_text
 from respkv.keyspace.keyspace import Keyspace
-from respkv.keyspace.limits import TOO_MUCH
 from respkv.leader.internal_names import LAST, NOTHING, UNREAD
 from respkv.leader.notifications import NO_EVENT
 from respkv.leader.wait_list import READ_OPTIONS
@@ -213,11 +212,10 @@ def _read_parts(request: Request, reading: Reading, parts: list[Streams]) -> Gen
 
     A repeated stream waits for the replies before it, so that leaders stop when the budget ends.
     """
-    budget = (
-        request.context.limits.budget(TOO_MUCH if reading.group is None else _DELIVERED_TOO_MUCH)
-        if len(parts) > 1
-        else None
-    )
+    budget = None
+    if len(parts) > 1:
+        limits = request.context.limits
+        budget = limits.budget() if reading.group is None else limits.budget(_DELIVERED_TOO_MUCH, outcome=None)
     rounds: list[dict[bytes, list[bytes]]] = [{}]
     for part in parts:
         key = part[0][0]

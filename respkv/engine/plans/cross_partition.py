@@ -21,7 +21,7 @@ from respkv.coordinator.refusals import in_part, may_have_effect, promises_all_o
 from respkv.coordinator.rpc import TIMED_OUT
 from respkv.databases import prefix_of
 from respkv.engine.plans.scratch import Scratch, check_words
-from respkv.errors import ClientError, QuorumTimeoutError, error_from
+from respkv.errors import ClientError, Outcome, QuorumTimeoutError, error_from
 from respkv.keyspace.limits import IN_PARTS, TOO_LARGE, too_large
 from respkv.leader.internal_names import FETCH, INSIDE, MOVE, NOTHING, PUT, RELEASE, REMOVE, RESERVE, TAKE
 from respkv.resp.budget import Budget
@@ -198,7 +198,7 @@ def exclusively(request: Request, key: bytes, steps: Steps) -> Steps:
     try:
         (reply,) = yield Lead([reserving(request, name, token)])
         if reply == TIMED_OUT:
-            raise QuorumTimeoutError("the leader of a key did not answer in time; nothing was done")
+            raise QuorumTimeoutError("the leader of a key did not answer in time", outcome=Outcome.NOTHING_DONE)
         raise_error(reply)
         return (yield from steps)
     finally:
@@ -262,7 +262,7 @@ def joined(replies: list[bytes]) -> bytes:
         if replies[0] == OK:
             return OK
         if not all(reply[1:-2].isdigit() and len(reply) < 24 for reply in replies):
-            return b"-TIMEOUT a leader gave an unknown answer; the command may have taken effect\r\n"
+            return QuorumTimeoutError("a leader gave an unknown answer", outcome=Outcome.MAY_HAVE_TAKEN_EFFECT).reply()
         return b":%d\r\n" % sum(int(reply[1:-2]) for reply in replies)
     refusals = [reply for reply in failures if not may_have_effect(reply)]
     if len(refusals) == len(replies):

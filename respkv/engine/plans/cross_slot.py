@@ -13,13 +13,13 @@ from typing import Final
 from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import joined, lead_or_raise
 from respkv.engine.spec import Command, Where
-from respkv.errors import CrossSlotError
+from respkv.errors import CrossSlotError, Outcome
 from respkv.resp.writer import array
 from respkv.transport.steps import Steps
 
 ONE_SLOT: Final = (
     "Keys in request don't hash to the same slot. Database 0 is linearizable, so give the keys of a command the same "
-    "{hash tag}, such as {user1}:name and {user1}:cart; nothing was done"
+    "{hash tag}, such as {user1}:name and {user1}:cart"
 )
 _ARRAY_OF_ONE: Final = b"*1\r\n"
 
@@ -29,7 +29,7 @@ def check_divisible(command: Command, words: list[bytes]) -> None:
     deletes = command.splits and command.keys.step == 1
     reads = command.run is not None and not command.is_write and command.where_of(words) is Where.HERE
     if not (deletes or reads):
-        raise CrossSlotError(ONE_SLOT)
+        raise CrossSlotError(ONE_SLOT, outcome=Outcome.NOTHING_DONE)
 
 
 def read_each(request: Request, keys: list[bytes]) -> Steps:

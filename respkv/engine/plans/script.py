@@ -40,10 +40,10 @@ from respkv.engine.spec import FIRST, Command, Where
 from respkv.engine.table import COMMANDS, INTERNAL, REDIS_VERSION, find, find_with_subcommand
 from respkv.engine.uses import with_no_touch, written_or_read
 from respkv.errors import (
-    NOTHING_DONE,
     ClientError,
     CrossSlotError,
     NotReadyError,
+    Outcome,
     OutOfMemoryError,
     RefusalError,
     ScriptEndedError,
@@ -255,8 +255,7 @@ class ScriptRun(Caller):
         try:
             reply = self._scripts.interpreter.run(script, [shown(key) for key in declared], arguments, self, resp=resp)
             if self._is_midway and reply.startswith(_UNDOING):
-                error = error_from(reply)
-                self.refuse(RefusalError(str(error), code=error.code))
+                self.refuse(RefusalError.quoting(error_from(reply)))
             if not self._needed:
                 if self._uses:
                     self._db.add_event((USED, pack_uses(self._uses)))
@@ -276,11 +275,11 @@ class ScriptRun(Caller):
         """Undo what the script has written, and let it run in a thread, or raise an error."""
         self._take_back()
         if isinstance(ended, ScriptRefusedError):
-            raise RefusalError(ended.text, code=ended.code)
+            raise RefusalError.quoting(ended.refusal)
         obstacle = self._obstacle_to_copies() if self._scripts.may_restart else ""
         if self._scripts.may_restart and not obstacle:
             return self._take_long()
-        raise RefusalError(f"the script was ended because {ended}{obstacle}{NOTHING_DONE}")
+        raise RefusalError(f"the script was ended because {ended}{obstacle}", outcome=Outcome.NOTHING_DONE)
 
     def _obstacle_to_copies(self) -> str:
         """Return why the keys cannot be copied for a thread, as the end of a sentence, or nothing."""
@@ -341,7 +340,7 @@ class ScriptRun(Caller):
         if self._is_midway:
             raise ScriptRefusedError(refusal) from None
         # A new error, because the traceback of the given one would refer to itself through this frame.
-        raise RefusalError(str(refusal), code=refusal.code) from None
+        raise RefusalError.quoting(refusal) from None
 
     def allows(self, words: list[bytes]) -> bool:
         true_words, caller = self._scripts.node.true_words, self._scripts.caller

@@ -31,7 +31,7 @@ from respkv.engine.plans.script import RESERVED_S, scripts_of, with_rights
 from respkv.engine.plans.script_copies import ScriptCopies
 from respkv.engine.spec import Command
 from respkv.engine.table import COMMANDS
-from respkv.errors import BusyScriptError, ClientError, NotReadyError, as_text
+from respkv.errors import BusyScriptError, ClientError, NotReadyError, Outcome, as_text
 from respkv.leader.internal_names import (
     BUSY,
     BUSY_FUNCTION,
@@ -61,12 +61,8 @@ THREADS_MAX: Final = 4
 SEARCHES_MAX: Final = 1000
 """How often a script may start again with further keys. One that fails on a missing key finds only one in each run."""
 KILLED: Final = "Script killed by user with SCRIPT KILL..."
-ABANDONED: Final = (
-    f"the script was ended because its client has left, and it has run for {ABANDONED_S:.0f} s; nothing was done"
-)
-KEEPS_RESTARTING: Final = (
-    "each time the script ran, it used further keys, or others had changed its keys; nothing was done"
-)
+ABANDONED: Final = f"the script was ended because its client has left, and it has run for {ABANDONED_S:.0f} s"
+KEEPS_RESTARTING: Final = "each time the script ran, it used further keys, or others had changed its keys"
 LOG_INTERVAL_S: Final = 60.0
 _ANY_VERSION: Final = b"\xff" * 16
 """Later than all versions. A key that is watched with it has changed only if it exists (see
@@ -118,7 +114,7 @@ def _run_until_done(request: Request, script: _LongScript) -> Steps:
         else:
             restarts_count += 1
         script.watch(run)
-    raise ClientError(KEEPS_RESTARTING)
+    raise ClientError(KEEPS_RESTARTING, outcome=Outcome.NOTHING_DONE)
 
 
 def _list_keys(request: Request) -> Steps:
@@ -178,7 +174,7 @@ class _LongScript:
         if run.failure is not None:
             raise run.failure
         if run.is_killed:
-            raise ClientError(run.kill_reason or KILLED)
+            raise ClientError(run.kill_reason, outcome=Outcome.NOTHING_DONE) if run.kill_reason else ClientError(KILLED)
         return run
 
     def _copy(self) -> Generator[Step, Any, dict[bytes, bytes]]:
@@ -195,7 +191,7 @@ class _LongScript:
                     self._sections[key] = record, packed
             else:
                 return records
-        raise ClientError(KEEPS_RESTARTING)
+        raise ClientError(KEEPS_RESTARTING, outcome=Outcome.NOTHING_DONE)
 
     def _fetch_sections(self, key: bytes, outline: bytes) -> Generator[Step, Any, list[bytes]]:
         """Return the sections of a large collection, or nothing if it has changed meanwhile."""
@@ -230,7 +226,7 @@ class _LongScript:
             if client.is_lost:
                 # Each script behind this one could take as long.
                 context.close_client(client.id)
-            raise ClientError(ABANDONED)
+            raise ClientError(ABANDONED, outcome=Outcome.NOTHING_DONE)
 
     def log_end(self, how: str, *, reason: str = "") -> None:
         """Log the end of a script that was logged while it ran."""

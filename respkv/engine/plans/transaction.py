@@ -27,7 +27,7 @@ from respkv.engine.plans.script import for_caller
 from respkv.engine.slowlog import note_slow_command
 from respkv.engine.spec import Queued, Where
 from respkv.engine.uses import note_heat, note_uses, with_no_touch
-from respkv.errors import ClientError
+from respkv.errors import ClientError, Outcome
 from respkv.leader.internal_names import APART, EXECUTE, EXECUTE_BLINDLY, EXECUTE_READS
 from respkv.resp.numbers import digits
 from respkv.resp.replies import blobs_in
@@ -40,8 +40,8 @@ Watched = tuple[bytes, bool]
 TOGETHER_MAX: Final = 100_000
 """The most commands that run as one step. They take about as long as a script may take."""
 TOO_LONG: Final = ClientError(
-    "the transaction was carried out, but its replies are longer than client-output-buffer-limit allows; "
-    "read less at a time"
+    "its replies are longer than client-output-buffer-limit allows; read less at a time",
+    outcome=Outcome.TRANSACTION_CARRIED_OUT,
 ).reply()
 _encode: Final = msgspec.msgpack.Encoder().encode
 

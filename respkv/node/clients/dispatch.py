@@ -23,7 +23,7 @@ from respkv.engine.plans.transaction import with_stored_names
 from respkv.engine.spec import Command, Queued, Where
 from respkv.engine.table import INTERNAL
 from respkv.engine.uses import note_heat, note_uses, with_no_touch
-from respkv.errors import ClientError, ConsistencyChangedError, OverloadedError, error_from
+from respkv.errors import ClientError, ConsistencyChangedError, Outcome, OverloadedError, error_from
 from respkv.leader.internal_names import AT_KEY
 from respkv.leader.jobs import NO_ITEMS, is_deletion
 from respkv.node.clients.client_writes import ClientWrites, written_databases
@@ -37,8 +37,8 @@ from respkv.resp.writer import OK, bulks
 from respkv.transport.steps import Lead, Steps, Write
 from respkv.versions.records import ABSENT, STRING, is_collection_of, is_visible, string, value_of
 
-DISK_OVERLOADED: Final = "too many requests wait for the disk; nothing was done"
-OVERLOADED: Final = "too many requests wait for their quorum; nothing was done"
+DISK_OVERLOADED: Final = "too many requests wait for the disk"
+OVERLOADED: Final = "too many requests wait for their quorum"
 DISMISSED: Final = b"-UNBLOCKED this node is stopping\r\n"
 """Ends the wait of a command like BLPOP. The client gets no reply: libraries repeat it after a closed connection, not
 after an error."""
@@ -145,7 +145,7 @@ class Dispatcher:
         self, command: Command, request: Request, keys: list[bytes], session: ScheduledClient
     ) -> bytes | ReplySlot | None:
         if self.overloaded and keys and not session.is_admitted:
-            raise OverloadedError(self.overloaded)
+            raise OverloadedError(self.overloaded, outcome=Outcome.NOTHING_DONE)
         queued, selected = session.transaction if command.runs_queued else None, session.database
         closed = self.shortcuts.closed
         is_checked = bool(closed) and not session.is_admitted

@@ -12,11 +12,12 @@ from __future__ import annotations
 from typing import Final
 
 from respkv.coordinator.refusals import is_from_respkv
+from respkv.errors import Outcome
 from respkv.resp.replies import end_of_reply
 
 _CODES: Final = (b"-TIMEOUT ", b"-NOQUORUM ")
 _ABORTED: Final = b"-EXECABORT "
-_TOO_LONG: Final = b"was carried out, but"
+_TOO_LONG: Final = Outcome.COMMAND_CARRIED_OUT.phrase.encode()
 _UNCONFIRMED_WAIT: Final = b"no leader has confirmed"
 
 

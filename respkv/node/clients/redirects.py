@@ -17,7 +17,7 @@ from respkv.databases import is_together
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
 from respkv.engine.spec import Command
-from respkv.errors import ClientError, ClusterDownError, MovedError, NoQuorumError
+from respkv.errors import ClientError, ClusterDownError, MovedError, NoQuorumError, Outcome
 from respkv.placement.slots import SLOT_COUNT, key_slot
 
 
@@ -51,7 +51,7 @@ def check_membership(context: Context, client: Client, command: Command) -> None
         )
         client.begin_closing()
         error = ClusterDownError if client.mode.redirects else NoQuorumError
-        raise error("this node has left its cluster; nothing was done")
+        raise error("this node has left its cluster", outcome=Outcome.NOTHING_DONE)
 
 
 def check_place(context: Context, client: Client, command: Command, words: list[bytes]) -> None:

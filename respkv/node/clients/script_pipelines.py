@@ -21,7 +21,7 @@ import msgspec
 from respkv.coordinator.refusals import denies_effect
 from respkv.engine.forwarding import NOT_KNOWN, CommandJob, Forwarding
 from respkv.engine.table import INTERNAL
-from respkv.errors import ClientError
+from respkv.errors import ClientError, Outcome
 from respkv.leader.internal_names import SCRIPTS, SCRIPTS_READING
 from respkv.resp.replies import are_replies, blobs_in
 from respkv.resp.writer import INTERNAL_ERROR
@@ -31,7 +31,7 @@ from respkv.transport.turn import Turn
 TOGETHER_MAX: Final = 64
 """How many scripts travel as one command. The leader runs them without a pause."""
 TOGETHER_BYTES_MAX: Final = 1 << 20
-_GONE: Final = ClientError("the client has left; nothing was done")
+_GONE: Final = ClientError("the client has left", outcome=Outcome.NOTHING_DONE)
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 

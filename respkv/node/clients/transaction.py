@@ -12,7 +12,7 @@ from respkv.engine.client import Client
 from respkv.engine.plans.transaction import TOO_LONG, with_stored_names
 from respkv.engine.spec import Command, Queued
 from respkv.engine.table import find_with_subcommand
-from respkv.errors import OverloadedError
+from respkv.errors import Outcome, OverloadedError
 from respkv.node.clients.dispatch import Dispatcher
 from respkv.node.clients.session import Session
 from respkv.resp.writer import array
@@ -125,7 +125,7 @@ def run_transaction(
     The quorums of all keys are checked before the first command begins, so that all commands begin or none.
     """
     if dispatcher.overloaded:
-        raise OverloadedError(dispatcher.overloaded)
+        raise OverloadedError(dispatcher.overloaded, outcome=Outcome.NOTHING_DONE)
     context, coordinator = dispatcher.context, dispatcher.coordinator
     lines = [
         (command, words, command.keys.of(words)) for command, words in with_stored_names(context, client.prefix, queued)

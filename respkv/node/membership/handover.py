@@ -36,7 +36,7 @@ from respkv.coordinator.operations import Operations
 from respkv.coordinator.route_table import ranked_partitions
 from respkv.coordinator.rpc import is_error
 from respkv.engine.forwarding import Forwarding
-from respkv.errors import ClientError
+from respkv.errors import ClientError, Outcome, OverloadedError
 from respkv.ids import NodeId
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import AGAIN, COPY, ELSEWHERE, INSIDE, ISOLATE, MOVE, RELEASE, RESERVE, WAIT
@@ -57,7 +57,9 @@ QUIET_S: Final = 0.2
 last use of a reservation."""
 IN_PROGRESS: Final = b"-INPROG Failover already in progress\r\n"
 NO_SUCCESSOR: Final = b"-NOGOODSLAVE No suitable replica to promote\r\n"
-STILL_BUSY: Final = b"-BUSY the leader has not finished its commands in time; nothing was done\r\n"
+STILL_BUSY: Final = OverloadedError(
+    "the leader has not finished its commands in time", outcome=Outcome.NOTHING_DONE
+).reply()
 NOT_AGREED: Final = b"-TIMEOUT the leader has stepped down, but not all nodes have confirmed the new one\r\n"
 
 

@@ -7,7 +7,7 @@ from collections import deque
 from respkv.cluster.state import SPREAD_CONFIG
 from respkv.coordinator.operations import Operations
 from respkv.engine.forwarding import COMMANDS
-from respkv.errors import ClientError, OverloadedError, PeerProtocolError
+from respkv.errors import ClientError, Outcome, OverloadedError, PeerProtocolError
 from respkv.leader.summaries import SUMMARIES
 from respkv.metrics import NodeStatistics
 from respkv.node.clients.command_stats import CommandStats
@@ -81,7 +81,7 @@ class RpcServer:
     def _begin(self, request: RpcRequest) -> None:
         load_queue = self._coordinator.load_queue
         if load_queue.is_full:
-            request.answer(OverloadedError(DISK_OVERLOADED).reply())
+            request.answer(OverloadedError(DISK_OVERLOADED, outcome=Outcome.NOTHING_DONE).reply())
         else:
             load_queue.behind_all(lambda: self._handle(request))
 

@@ -25,7 +25,7 @@ import msgspec
 from respkv.background.local_node import LocalNode
 from respkv.cluster.published import AWAY, encode_away, reached_by
 from respkv.config.shared_config import marked_nodes, with_mark
-from respkv.errors import ClientError, PeerProtocolError
+from respkv.errors import ClientError, Outcome, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.repair.rebuilding.early_marks import EarlyMarks
 from respkv.repair.rebuilding.rebuild import Rebuild
@@ -181,7 +181,7 @@ class Downtime:
         """
         if not self._local.live.has_majority():
             msg = "this node cannot reach more than half of the members, and the others may mark another node meanwhile"
-            raise ClientError(f"{msg}; nothing was done")
+            raise ClientError(msg, outcome=Outcome.NOTHING_DONE)
         decider = min(self._local.live.usable())
         timeout_s = 2 * self._local.operations.coordinator.request_timeout_s
         answers = yield MARK.to([decider], member.encode(), timeout_s=timeout_s)
@@ -210,6 +210,5 @@ class Downtime:
         else:
             reason = self._rebuild.objection(member)
         if reason:
-            msg = f"{reason}; nothing was done"
-            raise ClientError(msg)
+            raise ClientError(reason, outcome=Outcome.NOTHING_DONE)
         self._local.operations.start(self._local.cluster.mark(member), on_done=request.answer)

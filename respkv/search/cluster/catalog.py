@@ -10,7 +10,7 @@ from respkv.cluster import published
 from respkv.config import index_definitions, shared_config
 from respkv.config.index_definitions import ALIASES_MAX, INDEXES_MAX, Entry, Words
 from respkv.config.shared_config import SharedConfig
-from respkv.errors import NAME_IS_ALIAS, ClientError, NoQuorumError, as_text
+from respkv.errors import NAME_IS_ALIAS, ClientError, NoQuorumError, Outcome, as_text
 from respkv.resp.writer import OK
 from respkv.search.alterations import has_added, widened
 from respkv.search.cluster.questions import Question, digest_of
@@ -98,7 +98,9 @@ class Catalog:
     def check_cluster(self) -> None:
         """Raise NoQuorumError if this node cannot know which indexes exist."""
         if not (self._local.cluster.is_founded and self._local.cluster.config.settings):
-            raise NoQuorumError("this node belongs to no cluster yet (RESPKV STATUS says why); nothing was done")
+            raise NoQuorumError(
+                "this node belongs to no cluster yet (RESPKV STATUS says why)", outcome=Outcome.NOTHING_DONE
+            )
 
     def find(self, place: Place) -> Definition:
         """Return the definition of an index, by its name or an alias. Raises ClientError if there is none."""

@@ -77,7 +77,7 @@ class Indexes:
         if place in self._failures:
             error, retry_at = self._failures[place]
             if self._turn.now < retry_at:
-                raise ClientError(str(error), code=error.code)
+                raise ClientError.quoting(error)
             del self._failures[place]
             self.follow_definitions(self._defined)
         return self._current.get(place)
@@ -179,9 +179,9 @@ class Indexes:
                     self._former[place], index.wider = index, wider
 
     def _fail(self, place: Place, reason: ClientError, *, retry_at: float) -> None:
-        text = f"node {self._local.me[:8]} lacks the index '{as_text(place[1])}': {reason}"
-        self._failures[place] = ClientError(text, code=reason.code), retry_at
-        self._turn.events.append(("warning", text))
+        error = ClientError.quoting(reason, prefix=f"node {self._local.me[:8]} lacks the index '{as_text(place[1])}': ")
+        self._failures[place] = error, retry_at
+        self._turn.events.append(("warning", str(error)))
 
     def _on_change(self) -> None:
         had_any, grouped = bool(self._listened), dict[int, list[LocalIndex]]()
