@@ -70,8 +70,8 @@ _HOT_BY_PACKAGE: Final = {
     "rules actor field_values document_texts",
     "search.cluster": "documents slices local_index indexes coverage server queries",
     "linearizable": "leadership majority_read",
-    "leader": "host reservations script_cache jobs summaries batching executor notifications takeovers internal_names "
-    "wait_list offers blocked waking",
+    "leader": "host reservations script_cache jobs summaries batching runner executor notifications takeovers "
+    "internal_names wait_list offers blocked waking",
     "engine": "spec modes client context forwarding catching_up table uses effects monitor pause",
     "engine.plans": "cross_partition probes blocking script_thread script transaction",
     "commands": "hashes hash_fields lists sets internal transactions",

@@ -1,6 +1,7 @@
 """Run the commands of a partition in order, on the node that leads it. Pure.
 
-`executor`        runs commands in batches that share one version check and one write.
+`executor`        schedules commands in batches that share one version check and one write.
+`runner`          runs the commands of a batch, one after the other.
 `batching`        has the command batches, and the queue of each partition.
 `summaries`       version-checks a whole partition at once, for scripts that do not declare their keys.
 `jobs`            has the commands on their way to the leader and back.

@@ -1,8 +1,8 @@
-"""Run commands on the keys that this node leads. Pure.
+"""Schedule the commands on the keys that this node leads. Pure.
 
 The leader of a key is its first live replica. Commands that arrive while others wait form a batch. A batch asks the
-other replicas once whether they know more of its keys, runs all its commands in order, and sends what they have changed
-in one write.
+other replicas once whether they know more of its keys, has `runner` run its commands in order, and sends what they
+have changed in one write.
 
 Rule 1: A command waits for the next version check, never for one that was sent before it arrived. In between, another
 node may have led the key and changed it.
@@ -34,23 +34,18 @@ from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.routes import Route
-from respkv.coordinator.tallies import NO_REPLICA
 from respkv.databases import is_linearizable
 from respkv.datatypes.folding import FoldCandidates
 from respkv.errors import (
     ClientError,
     ConsistencyChangedError,
-    NoQuorumError,
-    NoScriptError,
     NotReadyError,
     Outcome,
-    OutOfMemoryError,
     OverloadedError,
     QuorumTimeoutError,
 )
 from respkv.formats import Features
 from respkv.ids import NodeId
-from respkv.keyspace import hashes
 from respkv.keyspace.endings import Endings
 from respkv.keyspace.events import Event, Message
 from respkv.keyspace.keyspace import Keyspace, Run
@@ -66,38 +61,27 @@ from respkv.leader.batching import (
     queues_of,
     queues_of_shards,
 )
-from respkv.leader.blocked import BlockedCommands
 from respkv.leader.host import CommandHost
-from respkv.leader.internal_names import ELSEWHERE, WAIT
-from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job, extra_time_s, is_deletion
-from respkv.leader.notifications import EXPIRED
+from respkv.leader.jobs import NO_ITEMS, Job, extra_time_s
 from respkv.leader.reservations import Reservations
+from respkv.leader.runner import RUN_BYTES_MAX, WRITTEN_RATIO, CommandRunner, is_exempt
 from respkv.leader.summaries import Summaries
 from respkv.placement.ring import Ring
-from respkv.resp.writer import INTERNAL_ERROR
 from respkv.storage.load_queue import PIECE_BYTES
 from respkv.transport.bounds import LONG_BYTES, bytes_in
-from respkv.versions.records import identity, is_collection
+from respkv.versions.records import identity
 
 WAITING_MAX: Final = 100_000
 """The most commands that may wait for one partition."""
-RUN_BYTES_MAX: Final = 1 << 20
-"""After this many bytes of replies, the rest of a batch waits for another turn. A long turn would look like a dead
-node."""
-WRITTEN_RATIO: Final = 32
-"""This many bytes of written values count as one byte of replies: what a batch writes has to fit into the queues to the
-replicas."""
 FORWARDED_VERSION_S: Final = 0.02
 """The maximum age of a forwarded version (rule 6). A command may miss what other nodes wrote in this time."""
-FURTHER_RESTARTS: Final = 100
-"""In a linearizable database no script may see a key that was not asked about, so it starts again more often."""
 SYNCS_MAX: Final = 5
 """How often a batch waits for this node and a replica to agree on a collection. While other nodes write to it, they
 might never agree."""
 
 
 class OtherWays:
-    """What takes over the batches that an executor cannot run by itself."""
+    """The callbacks that take over the batches which an executor cannot run by itself."""
 
     def __init__(
         self,
@@ -137,7 +121,7 @@ class Executor(BatchRunner):
         resets: Resets,
         internal_error: Callable[[Exception], object],
     ) -> None:
-        """`fetch` gets the scripts for a route from other nodes. `growing` run commands that may add elements."""
+        """`fetch` gets the scripts for a route from other nodes. `CommandRunner` explains `growing`."""
         store, turn = coordinator.store, coordinator.turn
         self._coordinator, self._replica, self._me = coordinator, replica, coordinator.me
         self._store, self._load_queue, self._turn = store, coordinator.load_queue, turn
@@ -148,11 +132,10 @@ class Executor(BatchRunner):
             place_in=lambda partition: coordinator.table.places[partition], reservations=self.reservations
         )
         self._rules = self._rules_by_kind(has_regions=False)
-        """Those of available databases, and of linearizable ones. No command runs before `use_routes` has set them."""
+        """The rules of available databases, then of linearizable ones. `use_routes` sets them before commands run."""
         self.keyspace = self._build_keyspace(features)
         self._summaries = summaries
-        self.publish, self.fetch, self.growing = publish, fetch, growing
-        self.internal_error = internal_error
+        self.publish, self.fetch = publish, fetch
         self.others: OtherWays
         """Set by the owner, because they call back into this executor."""
         self._queues = queues_of(store.layout)
@@ -161,20 +144,17 @@ class Executor(BatchRunner):
         self._linearizable: tuple[int, ...] = ()
         self._shards = 0
         self._has_new_routes = False
-        """Whether commands that wait may have another leader now."""
+        """Whether the routes have changed, so that blocked commands may have another leader."""
         self._leaders: list[NodeId] = []
         """The leader of each partition."""
-        self.waits = self._build_waits(taking)
+        self.runner = self._build_runner(growing, taking, internal_error)
+        self.waits = self.runner.waits
         self.fold_candidates = FoldCandidates()
         self.caught_up_total = 0
-        """Keys of which a replica knew more than this node, their leader."""
+        """How often a replica had a newer record of a key than this node, its leader."""
         self._route: Route | None = None
-        """Where the last change goes of those commands that have run at once since the last `send_changes`."""
+        """The route of the last write that `run_now` has run since `send_changes`."""
         self._routes_count = 0
-        self._resting_turn = -1
-        """The last turn in which scripts took too long, or a batch made too many bytes."""
-        self._expired: list[Event | Message] = []
-        """The events of the keys that the present rehearsal has found expired."""
         self._ready: list[PartitionQueue] = []
         """The queues that start their next version check at the end of this turn."""
 
@@ -193,15 +173,20 @@ class Executor(BatchRunner):
             limits=self.limits,
         )
 
-    def _build_waits(self, taking: frozenset[bytes]) -> BlockedCommands:
-        return BlockedCommands(
-            turn=self._turn,
-            keyspace=self.keyspace,
-            reservations=self.reservations,
-            execute=self.execute,
-            resume=self.resume,
+    def _build_runner(
+        self, growing: frozenset[Run], taking: frozenset[bytes], internal_error: Callable[[Exception], object]
+    ) -> CommandRunner:
+        return CommandRunner(
+            self._coordinator,
+            self.keyspace,
+            self._summaries,
+            host=self.host,
+            growing=growing,
             taking=taking,
+            resume=self.resume,
             home_of=self._home_of,
+            leads=self._leads,
+            internal_error=internal_error,
         )
 
     def _rules_by_kind(self, *, has_regions: bool) -> list[Rules]:
@@ -267,6 +252,9 @@ class Executor(BatchRunner):
         """Return the first live replica of a key, which runs its commands."""
         return self._leaders[self.keyspace.partition(key)]
 
+    def _leads(self, partition: int) -> bool:
+        return self._leaders[partition] == self._me
+
     def seal(self) -> bool:
         """Send the changes and requests of this turn. Returns whether there were any.
 
@@ -278,7 +266,7 @@ class Executor(BatchRunner):
         return self.ask() or has_sent
 
     def next_due(self) -> float:
-        """Return when this and the coordinator need another turn."""
+        """Return when the executor or the coordinator needs another turn."""
         if self.is_resting():
             return self._turn.now
         due = self._coordinator.next_due()
@@ -303,16 +291,12 @@ class Executor(BatchRunner):
         if not job.is_blind:
             self._reads.check_partition(partition, job.quorum)
         if job.is_write:
-            self._writes.check_partition(partition, job.quorum, is_deletion=self._is_exempt(job))
+            self._writes.check_partition(partition, job.quorum, is_deletion=is_exempt(job, self._writes))
         queue = self._queues[partition]
         if len(queue.waiting) >= WAITING_MAX:
             raise OverloadedError("too many commands wait for this key", outcome=Outcome.NOTHING_DONE)
         queue.waiting.append(job)
         self._ask_soon(queue)
-
-    def _is_exempt(self, job: Job) -> bool:
-        """Return whether this node refuses writes, but not this one."""
-        return self._writes.takes_deletions and is_deletion(job.words)
 
     def _ask_soon(self, queue: PartitionQueue) -> None:
         if queue.waiting and queue.batch is None and not queue.is_ready:
@@ -322,7 +306,7 @@ class Executor(BatchRunner):
     def run_now(self, run: Run, words: list[bytes], key: bytes, *, is_write: bool, resp: int) -> bytes | None:
         """Run a command on one key at once, if its reply needs no other node.
 
-        Returns None if it does, or has to wait for the disk. Raises a ClientError. It is at the default quorum.
+        Returns None if it needs another node or the disk. It uses the default quorum, and may raise ClientError.
         """
         keyspace = self.keyspace
         partition = keyspace.partition(key)
@@ -351,8 +335,8 @@ class Executor(BatchRunner):
         keyspace.begin(None, resp=resp)
         try:
             if self._store.elements.is_full:
-                self.check_room(run, [key])
-                return self._call_while_full(run, words, [key])
+                self.runner.check_room(run, [key])
+                return self.runner.call_while_full(run, words, [key])
             return run(keyspace, words) if keyspace.observer is None else keyspace.call(run, words, [key])
         except NotReadyError:
             return None
@@ -364,7 +348,7 @@ class Executor(BatchRunner):
         return bool(self.keyspace.collections)
 
     def send_changes(self) -> None:
-        """Send what commands have changed and published that ran at once."""
+        """Send the writes and events of the commands that `run_now` has run."""
         if self.keyspace.events:
             self.publish(self.keyspace.take_events())
         pairs = self._take_changes()
@@ -379,7 +363,7 @@ class Executor(BatchRunner):
         return self.keyspace.take()
 
     def resume(self, jobs: list[Job]) -> None:
-        """Run commands that have waited before those that have arrived after them."""
+        """Put commands back at the head of their queues, so that they run before later arrivals."""
         by_partition: dict[int, list[Job]] = {}
         for job in jobs:
             by_partition.setdefault(self._queues[job.partition].partition, []).append(job)
@@ -478,7 +462,7 @@ class Executor(BatchRunner):
         return len(jobs), size
 
     def _kind_of(self, queue: PartitionQueue, route: Route) -> BatchKind:
-        """Return with which other queues one may share a batch. No command waits for the script text of others."""
+        """Return what decides which queues may share a batch. A queue that has to fetch a script stays alone."""
         jobs, kind = queue.waiting, BatchKind(queue, is_alone=queue.is_alone or route.is_linearizable)
         queue.is_alone = has_quorum = False
         may_be_cold = not self._load_queue.is_unneeded()
@@ -498,7 +482,7 @@ class Executor(BatchRunner):
         return kind
 
     def _is_confirmed_by_sender(self, job: Job, route: Route) -> bool:
-        """Return whether the node that has passed a command on has given the only answer that is needed (rule 6)."""
+        """Return whether the version that came with a forwarded command completes its read quorum (rule 6)."""
         sender = job.sender
         if sender is None or sender.epoch != self._epoch or sender.node not in route.trusted_senders:
             return False
@@ -517,7 +501,7 @@ class Executor(BatchRunner):
 
     def is_resting(self) -> bool:
         """Return whether commands wait for the next turn, because others have taken too much time or memory."""
-        return self._resting_turn == self._turn.number
+        return self.runner.resting_turn == self._turn.number
 
     def load_and_ask(self, batch: CommandBatch) -> None:
         """Ask the replicas about the keys of a batch, once they are in memory."""
@@ -583,7 +567,7 @@ class Executor(BatchRunner):
         keyspace.begin_batch(known, has_fragments=self._me not in route.primary_set)
         if found:
             self._merge(found)
-        self._run_jobs(batch, partition, bytes_max=RUN_BYTES_MAX)
+        self.runner.run_jobs(batch, partition, bytes_max=RUN_BYTES_MAX)
         keyspace.end_batch()
         pairs = self._take_changes()
         before = batch.unfinished_writes()
@@ -606,117 +590,7 @@ class Executor(BatchRunner):
         Scripts may also use the `known` keys without starting again.
         """
         self.send_changes()
-        batch.events = self._expired = []
-        self.keyspace.begin_rehearsal(known, self._rules[True])
-        try:
-            queue = batch.queues[0]
-            self._run_jobs(batch, queue.partition, bytes_max=1 if queue.singles_count else RUN_BYTES_MAX)
-        finally:
-            write = self.keyspace.end_rehearsal()
-        return write
-
-    def _run_jobs(self, batch: CommandBatch, partition: int, *, bytes_max: int) -> None:
-        """Run the commands in order. Afterwards the batch has those that have a reply, and waits that were served."""
-        keyspace = self.keyspace
-        write_error = self._write_error(batch, partition, is_deletion=False)
-        deletion_error = None if write_error is None else self._write_error(batch, partition, is_deletion=True)
-        served: list[Job] = []
-        left_bytes = bytes_max
-        place = 0
-        while place < len(batch.jobs):
-            job = batch.jobs[place]
-            if keyspace.unions.unsent_bytes > RUN_BYTES_MAX * WRITTEN_RATIO:
-                left_bytes = 0
-            if place and self._load_queue.needs_sections(job.keys):
-                left_bytes = 0
-            if keyspace.rules.is_linearizable and left_bytes > 0 and not self._delete_expired_fields(job):
-                left_bytes = 0
-            if job.is_write and write_error is not None and (deletion_error is not None or not self._is_exempt(job)):
-                job.refuse(write_error)
-            elif job.joined and left_bytes > 0:
-                batch.jobs[place : place + 1] = calls = self._run_joined(job, left_bytes)
-                replies = [call.reply for call in calls if call.reply]
-                place += len(replies)
-                left_bytes -= sum(map(len, replies)) + sum(map(bytes_in, job.joined)) // WRITTEN_RATIO
-                continue
-            elif left_bytes <= 0 or not self._run_job(job, served):
-                self.resume(batch.jobs[place:])
-                del batch.jobs[place:]
-                break
-            written = keyspace.pairs[-1] if job.is_write and keyspace.pairs else b""
-            left_bytes -= len(job.reply) + max(len(written), bytes_in(job.words)) // WRITTEN_RATIO
-            place += 1
-        if left_bytes <= 0:
-            self._resting_turn = self._turn.number
-        if self.reservations.is_followed:
-            # A command that began to wait in this batch may have been served in it, too.
-            batch.jobs = [job for job in dict.fromkeys(batch.jobs + served) if job.reply]
-            self.waits.end_run()
-
-    def _run_job(self, job: Job, served: list[Job]) -> bool:
-        """Run a command unless it has to wait. Waiting commands that can end because of it are added to `served`.
-
-        Returns False if the command needs further keys or a script first.
-        """
-        keyspace = self.keyspace
-        if keyspace.has_fragments and any(is_collection(self._store.get(key)) for key in job.keys):
-            job.refuse(NoQuorumError(NO_REPLICA, outcome=Outcome.NOTHING_DONE))
-        elif job.words[0] == WAIT and self._leaders[job.partition] != self._me and job.hops_count < HOPS_MAX:
-            job.reply = ELSEWHERE
-        elif not ((self.reservations.is_followed or job.words[0] == WAIT) and self.waits.holds(job)):
-            try:
-                self.execute(job)
-            except NotReadyError as needed:
-                job.keys = list(dict.fromkeys(job.keys + needed.keys))
-                job.script = needed.script
-                if needed.script:
-                    job.sought = [*job.sought, needed.script]
-                job.restarts_left -= bool(needed.keys)
-                if needed.keys and not keyspace.rules.is_linearizable:
-                    self._summaries.note_restart(job)
-                if keyspace.rules.is_linearizable and job.restarts_left <= -FURTHER_RESTARTS:
-                    job.refuse(
-                        ClientError("each time the command ran, it used further keys", outcome=Outcome.NOTHING_DONE)
-                    )
-                    return True
-                if not needed.keys and not needed.script:
-                    self._resting_turn = self._turn.number
-                return False
-            if self.reservations.is_followed:
-                served += self.waits.after(job)
-        return True
-
-    def _run_joined(self, job: Job, bytes_max: int) -> list[Job]:
-        """Run all calls of a job. Returns it, or a job for each call if some of them have to wait."""
-        keyspace, words = self.keyspace, job.words
-        replies: list[bytes] = []
-        events: list[Event | Message] = []
-        is_awaited = self.reservations.is_followed and (
-            keyspace.rules.is_linearizable or self.waits.concern(job.keys[0])
-        )
-        if not (keyspace.has_fragments or is_awaited):
-            for call in job.calls():
-                job.words = call
-                try:
-                    self.execute(job)
-                except NotReadyError:
-                    break
-                replies.append(job.reply)
-                if job.events:
-                    events += job.events
-                    job.events = NO_ITEMS
-                bytes_max -= len(job.reply) + bytes_in(call) // WRITTEN_RATIO
-                if bytes_max <= 0 or keyspace.unions.unsent_bytes > RUN_BYTES_MAX * WRITTEN_RATIO:
-                    break
-                if self._load_queue.needs_sections(job.keys):
-                    break
-            job.words = words
-        if len(replies) < len(job.joined):
-            calls = job.split(replies, bytes_max=self.limits.reply_bytes_max)
-            calls[0].events = events
-            return calls
-        job.reply, job.events = b"".join(replies), events
-        return [job]
+        return self.runner.rehearse(batch, known=known, rules=self._rules[True])
 
     def _merge(self, found: list[bytes]) -> None:
         """Merge what the replicas knew into the store."""
@@ -733,103 +607,6 @@ class Executor(BatchRunner):
                 # Nobody would remove what this node has taken in for the replicas, unless it is written for them, with
                 # hints.
                 self.keyspace.add_merged(news)
-
-    def _write_error(self, batch: CommandBatch, partition: int, *, is_deletion: bool) -> ClientError | None:
-        """Return the error for writes if they are not possible now.
-
-        The replicas may have changed since the commands arrived.
-        """
-        if any(job.is_write for job in batch.jobs):
-            try:
-                self._writes.check_partition(partition, batch.quorum, is_deletion=is_deletion)
-            except ClientError as error:
-                return error
-        return None
-
-    def execute(self, job: Job) -> None:
-        """Call the function of a command."""
-        keyspace = self.keyspace
-        keyspace.begin(job.keys, resp=job.resp, seen=job.seen)
-        keyspace.note_partition(job.keys[0], job.partition)
-        if job.sought:
-            self.host.scripts.texts.sought = job.sought
-        try:
-            if self._store.elements.is_full:
-                self.check_room(job.run, job.keys)
-            if keyspace.rules.is_linearizable:
-                self._delete_expired(job)
-            elif not job.restarts_left:
-                self.host.scripts.has_restarted = True
-            if self._store.elements.is_full:
-                job.reply = self._call_while_full(job.run, job.words, job.keys)
-            else:
-                job.reply = keyspace.call(job.run, job.words, job.keys)
-        except ClientError as error:
-            job.reply = error.reply()
-        except NotReadyError as needed:
-            if needed.script not in job.sought:
-                raise
-            # No other node has the text of a library.
-            job.reply = NoScriptError().reply()
-        except Exception as error:
-            self.internal_error(error)
-            job.reply = INTERNAL_ERROR
-        finally:
-            if not job.restarts_left:
-                self.host.scripts.has_restarted = False
-            if job.sought:
-                self.host.scripts.texts.sought = NO_ITEMS
-        keyspace.end()
-        job.has_replaced = keyspace.has_replaced
-        if keyspace.events:
-            job.events = keyspace.take_events()
-
-    def _delete_expired(self, job: Job) -> None:
-        """Delete the expired keys of a command, so that no later leader with a slower clock sees them again."""
-        keyspace = self.keyspace
-        for key in job.keys if job.words[0] != EXPIRED else ():
-            if keyspace.delete_expired(key):
-                keyspace.end()
-                if keyspace.observer is not None:
-                    # The command may have to wait or to start again, but the deletion is written with this batch.
-                    self._expired.append(("expired", key))
-
-    def _delete_expired_fields(self, job: Job) -> bool:
-        """Do the same for some expired fields. Returns False if the command has to wait, because more are left.
-
-        A reserved key stays as it is. Otherwise a script that takes long would have to start again and again.
-        """
-        keyspace = self.keyspace
-        for key in job.keys if job.words[0] != EXPIRED else ():
-            if hashes.has_expired_fields(keyspace, key) and key not in self.reservations.reserved:
-                hashes.delete_expired_fields(keyspace, key, until_ms=keyspace.now_ms)
-                self._expired += keyspace.take_events()
-                if hashes.has_expired_fields(keyspace, key):
-                    return False
-        return True
-
-    def check_room(self, run: Run, keys: list[bytes]) -> None:
-        """Raise an error if a command would add to a large collection or an index while these fill the memory."""
-        elements = self._store.elements
-        if elements.is_full and run in self.growing and any(map(elements.pins, keys)):
-            raise elements.why_full()
-
-    def _call_while_full(self, run: Run, words: list[bytes], keys: list[bytes]) -> bytes:
-        """Run a command that has passed `check_room`. Undo and refuse it if it makes another large collection."""
-        keyspace = self.keyspace
-        if run not in self.growing:
-            return keyspace.call(run, words, keys)
-        undo = keyspace.new_undo()
-        for key in keys:
-            undo.keep(keyspace.partition(key), key)
-        reply = keyspace.call(run, words, keys)
-        keyspace.end()
-        try:
-            self._store.elements.check_none_large(keys)
-        except OutOfMemoryError:
-            undo.run()
-            raise
-        return reply
 
     def fail(self, batch: CommandBatch, error: ClientError) -> None:
         """Reply to the commands of a batch with an error. Blind ones run nevertheless, because they do not read."""

@@ -135,7 +135,7 @@ class ScriptNode:
     receivers: Callable[[int, bytes], int]
     """Returns how many clients receive a message to a channel of this kind."""
     check_room: Callable[[Any, list[bytes]], None]
-    """See `Executor.check_room`."""
+    """See `CommandRunner.check_room`."""
     check_caller: Callable[[bytes, Any, list[bytes], int], None]
     """Raises a ClientError if this caller may not run a command in a database."""
     true_words: Callable[[list[bytes]], list[bytes] | None] | None

@@ -17,7 +17,7 @@ from respkv.datatypes.rdb.listpacks import listpack
 from respkv.datatypes.types.entry_ids import pack_id
 from respkv.engine.plans import script
 from respkv.keyspace import limits
-from respkv.leader import executor
+from respkv.leader import executor, runner
 from respkv.node import turns
 from respkv.node.clients import schedule, session
 from respkv.scripting.interpreter import sha1_of
@@ -37,6 +37,7 @@ def low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(script, "WRITTEN_BYTES_MAX", LIMIT_BYTES)
     monkeypatch.setattr(internal, "WRITTEN_BYTES_MAX", LIMIT_BYTES)
     monkeypatch.setattr(executor, "RUN_BYTES_MAX", LIMIT_BYTES // 64)
+    monkeypatch.setattr(runner, "RUN_BYTES_MAX", LIMIT_BYTES // 64)
     monkeypatch.setattr(schedule, "TURN_REPLY_BYTES_MAX", LIMIT_BYTES // 8)
     monkeypatch.setattr(schedule, "SOCKET_BYTES", 0)
     monkeypatch.setattr(session, "TRANSACTION_WINDOW", 16)

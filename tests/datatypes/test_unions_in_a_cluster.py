@@ -8,7 +8,7 @@ from respkv import formats
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.types.unions import BITMAP_PIECE_BYTES
 from respkv.keyspace.keyspace import Keyspace
-from respkv.leader import executor
+from respkv.leader import executor, runner
 from respkv.simulation.copies import held_record
 from respkv.versions.records import is_collection
 from tests.simulation.scene import Scene, both_ways
@@ -218,6 +218,7 @@ def test_bitmaps_leave_memory_and_are_evicted_like_other_keys():
 @pytest.mark.parametrize("directives", [{}, ALONE], ids=["in batches", "at once"])
 def test_a_pipeline_of_setbit_is_sent_in_parts(monkeypatch, directives):
     monkeypatch.setattr(executor, "RUN_BYTES_MAX", 2000)
+    monkeypatch.setattr(runner, "RUN_BYTES_MAX", 2000)
     scene, sent, take = Scene(directives=directives), [], Keyspace.take
     monkeypatch.setattr(Keyspace, "take", lambda self: sent.append(sum(map(len, pairs := take(self)))) or pairs)
     key = scene.key_of(primary=0)
@@ -225,4 +226,4 @@ def test_a_pipeline_of_setbit_is_sent_in_parts(monkeypatch, directives):
         scene.ask(0, *(f"SETBIT {key} {8 * BITMAP_PIECE_BYTES * number - 1} 1" for number in range(1, 101)))
         == [0] * 100
     )
-    assert max(sent) < 2000 * executor.WRITTEN_RATIO + 2 * BITMAP_PIECE_BYTES
+    assert max(sent) < 2000 * runner.WRITTEN_RATIO + 2 * BITMAP_PIECE_BYTES

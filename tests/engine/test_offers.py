@@ -8,9 +8,9 @@ from string import ascii_lowercase
 
 import pytest
 
-from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
 from respkv.leader.offers import OFFERS_MAX, Offers
+from respkv.leader.runner import CommandRunner
 from respkv.node import turns
 from respkv.simulation.seeds import draw
 from respkv.simulation.verdict import play
@@ -242,13 +242,13 @@ def test_busy_workers_get_each_job_once(seed: int, workers_count: int) -> None:
 def test_a_job_costs_the_leaders_few_commands(monkeypatch: pytest.MonkeyPatch) -> None:
     """With one offer at a time it took more than 50, because each release made all held commands run again."""
     runs: Counter[bytes] = Counter()
-    run_job = Executor._run_job
+    run_job = CommandRunner._run_job
 
-    def counting(executor: Executor, job: Job, served: list[Job]) -> bool:
+    def counting(self: CommandRunner, job: Job, served: list[Job]) -> bool:
         runs[job.words[0]] += 1
-        return run_job(executor, job, served)
+        return run_job(self, job, served)
 
-    monkeypatch.setattr(Executor, "_run_job", counting)
+    monkeypatch.setattr(CommandRunner, "_run_job", counting)
     queues = Queues(delay_s=(0.0005, 0.0005))
     assert len(work(queues, jobs_count=200, workers_count=50, producers_count=10)) == 200
     assert runs[b"LPUSH"] < 1.2 * 200

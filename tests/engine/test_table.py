@@ -241,7 +241,7 @@ def test_commands_that_read_before_they_write_run_on_the_leader() -> None:
 
 
 def test_a_function_is_not_shared_by_commands_that_may_add_to_memory_and_others() -> None:
-    """When memory is full, `Executor.check_room` knows only the function, and would refuse reads as well."""
+    """When memory is full, `CommandRunner.check_room` knows only the function, and would refuse reads too."""
     growing = {entry.run for entry in all_entries() if "denyoom" in entry.flags and entry.run}
     assert [entry.name for entry in all_entries() if "denyoom" not in entry.flags and entry.run in growing] == []
 

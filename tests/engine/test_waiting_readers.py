@@ -7,9 +7,9 @@ from collections import Counter
 import pytest
 
 from respkv.errors import ClientError
-from respkv.leader.executor import Executor
 from respkv.leader.internal_names import WAIT
 from respkv.leader.jobs import Job
+from respkv.leader.runner import CommandRunner
 from respkv.leader.wait_list import WaitList
 from tests.support.harness import Connection, World
 
@@ -40,13 +40,13 @@ def received(world: World, clients: list[Connection]) -> list[str]:
 def runs(monkeypatch: pytest.MonkeyPatch) -> Counter[bytes]:
     """Count how often leaders run each command."""
     counts: Counter[bytes] = Counter()
-    execute = Executor.execute
+    execute = CommandRunner.execute
 
-    def counting(self: Executor, job: Job) -> None:
+    def counting(self: CommandRunner, job: Job) -> None:
         counts[job.words[0]] += 1
         execute(self, job)
 
-    monkeypatch.setattr(Executor, "execute", counting)
+    monkeypatch.setattr(CommandRunner, "execute", counting)
     return counts
 
 

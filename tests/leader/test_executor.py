@@ -11,8 +11,9 @@ from respkv.coordinator.comparisons import Inequality
 from respkv.errors import NoQuorumError, QuorumTimeoutError
 from respkv.keyspace import strings
 from respkv.keyspace.keyspace import Keyspace
-from respkv.leader.executor import RUN_BYTES_MAX, Executor
+from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
+from respkv.leader.runner import RUN_BYTES_MAX
 from respkv.resp.writer import OK
 from respkv.storage import store_loading
 from respkv.transport import frames

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.leader.executor import RUN_BYTES_MAX
 from respkv.leader.jobs import JOINED_MAX
+from respkv.leader.runner import RUN_BYTES_MAX
 from tests.support.harness import World, split_replies
 
 

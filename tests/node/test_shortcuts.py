@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from respkv.engine.table import COMMANDS
-from respkv.leader.executor import Executor
 from respkv.leader.notifications import CLASS_OF, Notifications
+from respkv.leader.runner import CommandRunner
 from respkv.node.clients import session
 from respkv.node.clients.session import Session
 from respkv.pubsub.tracking import Tracking
@@ -80,7 +80,7 @@ def test_a_feature_leaves_the_shortcuts_open_for_commands_that_do_not_use_it(
     world.run(1.0)
     assert b"\r\n-" not in b"\r\n" + other.take() + client.ask(of_this_client)
     general, compared = count_calls(monkeypatch, Session, "_begin"), count_calls(monkeypatch, Notifications, "_compare")
-    alone = count_calls(monkeypatch, Executor, "_run_job")
+    alone = count_calls(monkeypatch, CommandRunner, "_run_job")
     for line in USUAL:
         assert not client.ask(line).startswith(b"-")
     assert (general, compared) == ([], [])

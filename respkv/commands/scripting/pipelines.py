@@ -19,9 +19,9 @@ from respkv.engine.spec import KeyPositions
 from respkv.engine.table import find_forwarded
 from respkv.errors import ClientError, NotReadyError
 from respkv.keyspace.keyspace import Keyspace
-from respkv.leader.executor import RUN_BYTES_MAX
 from respkv.leader.host import reservations_in, scripts_in
 from respkv.leader.internal_names import SCRIPTS, SCRIPTS_READING
+from respkv.leader.runner import RUN_BYTES_MAX
 from respkv.resp.writer import bulks
 from respkv.transport import codec
 

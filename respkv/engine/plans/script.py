@@ -125,7 +125,7 @@ def script_node_of(context: Context) -> ScriptNode:
         prefix_of_spread=lambda: SHARDED if context.cluster.ring.shards else SPREAD,
         names=HeldNames(context.store, is_behind=lambda: context.me in context.live.behind()),
         receivers=context.subscriptions.receivers,
-        check_room=context.executor.check_room,
+        check_room=context.executor.runner.check_room,
         check_caller=partial(check_in_script, context=context),
         true_words=context.renames.true_words if context.renames.is_used else None,
         ask_node=partial(_answer, context),

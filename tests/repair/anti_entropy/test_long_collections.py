@@ -100,6 +100,7 @@ def test_what_one_command_has_written_reaches_the_replicas_although_it_fits_into
 @pytest.mark.usefixtures("_short_frames")
 def test_a_pipeline_of_long_elements_is_written_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("respkv.leader.executor.RUN_BYTES_MAX", 5000)
+    monkeypatch.setattr("respkv.leader.runner.RUN_BYTES_MAX", 5000)
     scene = Scene(directives=QUIET)
     key = scene.key_of(primary=0)
     assert scene.ask(0, *[f"RPUSH {key} {JOB}"] * JOBS_COUNT) == list(range(1, JOBS_COUNT + 1))

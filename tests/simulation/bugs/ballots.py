@@ -12,6 +12,7 @@ from respkv.consensus.rounds import Rounds
 from respkv.leader import blocked
 from respkv.leader.batching import CommandBatch
 from respkv.leader.executor import Executor
+from respkv.leader.runner import CommandRunner
 from respkv.linearizable import leadership
 from respkv.linearizable.leadership import _Leadership
 from respkv.versions.clock import HybridClock
@@ -183,7 +184,7 @@ def proposed_write_refused() -> list[Patch]:
 @bug("expired key not deleted")
 def expired_key_not_deleted() -> list[Patch]:
     """A command that finds an expired key only reads."""
-    return [(Executor, "_delete_expired", lambda self, job: None)]
+    return [(CommandRunner, "_delete_expired", lambda self, job: None)]
 
 
 @bug("nil from a deposed leader")

@@ -6,7 +6,7 @@ from respkv.datatypes.elements.cells import entries_of
 from respkv.datatypes.types import deadlines
 from respkv.datatypes.types.fields import Fields
 from respkv.keyspace.endings import Endings
-from respkv.leader.executor import Executor
+from respkv.leader.runner import CommandRunner
 from respkv.versions.records import FOREVER
 from tests.simulation.bug import Patch, bug
 
@@ -40,4 +40,4 @@ def expired_fields_overtake_far_writes() -> list[Patch]:
 @bug("expired fields not decided")
 def expired_fields_not_decided() -> list[Patch]:
     """The leader of a linearizable database only hides them."""
-    return [(Executor, "_delete_expired_fields", lambda self, job: True)]
+    return [(CommandRunner, "_delete_expired_fields", lambda self, job: True)]

@@ -10,6 +10,7 @@ from respkv.errors import NoMajorityError
 from respkv.leader.batching import CommandBatch
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
+from respkv.leader.runner import CommandRunner
 from respkv.linearizable.leadership import NO_MAJORITY, _Leadership
 from respkv.node.clients import dispatch, shortcuts
 from respkv.storage.store import Store
@@ -106,11 +107,11 @@ def blind_commands_run_unasked() -> list[Patch]:
 @bug("script runs on after its restarts")
 def script_runs_on() -> list[Patch]:
     """A script that has restarted too often uses further keys as this node holds them."""
-    execute = Executor.execute
+    execute = CommandRunner.execute
 
-    def run_on(self: Executor, job: Job) -> None:
+    def run_on(self: CommandRunner, job: Job) -> None:
         if not job.restarts_left:
-            self.host.scripts.has_restarted = True
+            self._host.scripts.has_restarted = True
         execute(self, job)
 
-    return [(Executor, "execute", run_on)]
+    return [(CommandRunner, "execute", run_on)]

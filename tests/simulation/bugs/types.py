@@ -24,6 +24,7 @@ from respkv.leader import executor, summaries
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
 from respkv.leader.renewals import ActorRenewal
+from respkv.leader.runner import CommandRunner
 from respkv.storage import store
 from respkv.storage.store import Store
 from respkv.versions.records import (
@@ -196,13 +197,13 @@ def reply_before_what_it_saw() -> list[Patch]:
 @bug("fallback leads", faults=("cut", "kill"), directives=SLOPPY, nodes=5, **BUSY)
 def fallback_leads() -> list[Patch]:
     """A node leads a key although it is none of its replicas, and holds fragments only."""
-    run_job = Executor._run_job
+    run_job = CommandRunner._run_job
 
-    def seize(self: Executor, job: Job, served: list[Job]) -> bool:
-        self.keyspace.has_fragments = False
+    def seize(self: CommandRunner, job: Job, served: list[Job]) -> bool:
+        self._keyspace.has_fragments = False
         return run_job(self, job, served)
 
-    return [(Executor, "_run_job", seize)]
+    return [(CommandRunner, "_run_job", seize)]
 
 
 @bug("total counted twice", faults=(), directives=STRICT)
