@@ -8,6 +8,7 @@ and one replicated write.
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import takewhile
 
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import WriteBatch
@@ -302,6 +303,17 @@ class PartitionQueue:
         was too long for a Paxos proposal."""
         self.last: WriteBatch | None = None
         """The last write that needed other nodes."""
+
+    def take_all(self) -> list[Job]:
+        """Remove and return all waiting commands."""
+        jobs, self.waiting = self.waiting, []
+        return jobs
+
+    def take_until_script(self) -> list[Job]:
+        """Remove and return the waiting commands before the first one that has to fetch a script."""
+        jobs = list(takewhile(lambda job: not job.script, self.waiting))
+        del self.waiting[: len(jobs)]
+        return jobs
 
     def take_unlike(self, default: Quorums) -> list[Job]:
         """Cut the queue before the first command that differs from its head in waiting for other regions.

@@ -230,8 +230,7 @@ class Executor(BatchRunner):
             self._queues = queues_of_shards(ring)
             self._queues[layout.ring_size : layout.shards_start] = former[layout.ring_size : layout.shards_start]
         for home in sorted(homes):
-            jobs, former[home].waiting = former[home].waiting, []
-            for job in jobs:
+            for job in former[home].take_all():
                 job.fail(ConsistencyChangedError())
         if homes:
             self.waits.end_all(lambda key: self._home_of(key) in homes)

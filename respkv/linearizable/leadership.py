@@ -28,7 +28,6 @@ import math
 import random
 from collections.abc import Callable, Generator
 from functools import partial
-from itertools import takewhile
 from typing import Any, Final
 
 from respkv.background.local_node import LocalNode
@@ -249,10 +248,7 @@ class _Leadership:
 
         Otherwise a slow leader spends its rounds on commands whose clients have given up, while the next ones time out.
         """
-        queue = batch.queues[0]
-        arrived = list(takewhile(lambda job: not job.script, queue.waiting))
-        del queue.waiting[: len(arrived)]
-        batch.keep_only(batch.jobs + arrived)
+        batch.keep_only(batch.jobs + batch.queues[0].take_until_script())
         self._end_late(batch, self._turn.now)
 
     def _pass_on(self, batch: CommandBatch) -> None:
@@ -343,8 +339,7 @@ class _Leadership:
     def _pass_all(self, batch: CommandBatch) -> None:
         """Send all commands to the next leader, even those that have reached the limit of hops."""
         self._give_up()
-        queue = batch.queues[0]
-        jobs, batch.jobs, queue.waiting = batch.jobs + queue.waiting, [], []
+        jobs, batch.jobs = batch.jobs + batch.queues[0].take_all(), []
         for job in jobs:
             if not isinstance(job, _Upkeep):
                 job.hops_count = HOPS_MAX - 1
