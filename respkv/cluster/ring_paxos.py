@@ -30,8 +30,9 @@ from respkv.cluster.advice import IF_GONE
 from respkv.cluster.state import ClusterState
 from respkv.errors import ClientError, NoQuorumError, Outcome, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
+from respkv.placement import next_ring
 from respkv.placement.decoding import decode_ring
-from respkv.placement.ring import RECOVERY_LEAP, Ring
+from respkv.placement.ring import Ring
 from respkv.resp.writer import OK
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Pause, Rpc, RpcRequest, Steps
@@ -212,7 +213,7 @@ class RingPaxos:
                 ring = max(counted.values(), key=lambda votes: votes.accepted).ring
                 if not ring:
                     disks = {node: votes.disk for node, votes in counted.items() if not present.is_outsider(node)}
-                    ring = proposed = wanted.with_disks(disks).encoded
+                    ring = proposed = next_ring.with_disks(wanted, disks).encoded
                 if electorate.follows((yield from self._ask(asked, Proposal(epoch, ballot, ring))), ballot):
                     chosen = decode_ring(ring)
                     if cluster.ring.epoch < chosen.epoch:
@@ -271,7 +272,7 @@ def _names(nodes: frozenset[NodeId]) -> str:
 
 
 def _can_follow(ring: Ring, present: Ring) -> bool:
-    return ring.epoch - present.epoch in {1, RECOVERY_LEAP}
+    return ring.epoch - present.epoch in {1, next_ring.RECOVERY_LEAP}
 
 
 def _check_ring(data: bytes, *, present: Ring) -> None:

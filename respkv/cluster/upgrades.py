@@ -33,6 +33,7 @@ from respkv.config.founders import host_and_port
 from respkv.errors import ClientError, NotReadyError, Outcome, OverloadedError, RefusalError
 from respkv.formats import Feature
 from respkv.ids import NodeId
+from respkv.placement import next_ring
 from respkv.placement.ring import Ring
 from respkv.resp.writer import OK
 from respkv.transport.backoff import Backoff
@@ -287,7 +288,7 @@ class Upgrades(formats.Features):
         answers = yield MARK_FORMAT.to(list(ring.places), (ring.epoch, number), timeout_s=SAVE_S)
         failed = {node: answer for node, answer in answers.items() if answer != OK}
         if not failed:
-            return (yield from self._ring_paxos.choose(ring.with_format(number)))
+            return (yield from self._ring_paxos.choose(next_ring.with_format(ring, number)))
         members = [
             member for member in self._membership.members(self._cluster.turn.now) if member.address.node in failed
         ]
@@ -331,6 +332,6 @@ class Upgrades(formats.Features):
         """
         self._is_busy = True
         try:
-            return (yield from self._ring_paxos.choose(ring.with_format(ring.format)))
+            return (yield from self._ring_paxos.choose(next_ring.with_format(ring, ring.format)))
         finally:
             self._is_busy = False

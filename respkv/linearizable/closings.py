@@ -28,6 +28,7 @@ from respkv.consensus.ballots import writes_in
 from respkv.databases import DATABASES
 from respkv.errors import ClientError, ConsistencyChangedError, PeerProtocolError
 from respkv.ids import NodeId
+from respkv.placement import next_ring
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import RpcRequest, Steps, Until
 
@@ -171,7 +172,7 @@ class Closings:
         while held in self._held:
             if cluster.ring.epoch == held.closing.epoch:
                 with suppress(ClientError):
-                    yield from self._ring_paxos.choose(cluster.ring.with_consistency([]))
+                    yield from self._ring_paxos.choose(next_ring.with_consistency(cluster.ring, []))
             yield Until(lambda: held not in self._held, turn.now + RETRY_S)
         return b""
 

@@ -25,6 +25,7 @@ from respkv.cluster.ring_paxos import CHANGES_MAX, RingChangedError, RingPaxos
 from respkv.errors import ClientError, Outcome, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.linearizable.closings import CLOSE, CLOSED_S, Action, Closing, Holding
+from respkv.placement import next_ring
 from respkv.placement.ring import Ring
 from respkv.resp.writer import OK
 from respkv.transport.steps import Pause, Step, Steps
@@ -72,7 +73,7 @@ class Switching:
             return OK
         _check_shards(ring, db0_shards, is_switched=0 in switched)
         machines = machines_of(local.membership, ring.places)
-        following = ring.with_consistency(switched, db0_shards=db0_shards, machines=machines)
+        following = next_ring.with_consistency(ring, switched, db0_shards=db0_shards, machines=machines)
         closed = sorted({*switched, *([0] if following.shards != ring.shards else [])})
         # Ask a node that has left the ring only if it is up. It may be gone, but while it runs it serves clients.
         members = sorted(ring.active | (ring.places.keys() & local.membership.prompt()))

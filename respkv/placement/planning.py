@@ -20,7 +20,8 @@ from collections.abc import Generator, Iterable, Mapping
 from respkv.config.directives import REPLICAS_MAX
 from respkv.placement.claim import Plan, with_even_owners
 from respkv.placement.machines import is_crowded
-from respkv.placement.ring import NO_MACHINES, Machines, Member, ReplicaSet, Ring, candidates, joined_sets
+from respkv.placement.next_ring import candidates, joined_sets
+from respkv.placement.ring import NO_MACHINES, Machines, Member, ReplicaSet, Ring
 from respkv.placement.runs import keeps_runs
 
 

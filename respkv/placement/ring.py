@@ -1,8 +1,8 @@
 """The ring: its members, and which of them hold copies of each partition.
 
 The partitions never change, only the nodes that hold them (Dynamo section 6.2, strategy 3). A ring is a value. Every
-change makes a new ring with the next epoch, and a majority of the nodes that hold partitions has to choose it (see
-`cluster.ring_paxos`).
+change makes a new ring with the next epoch (see `next_ring`), and a majority of the nodes that hold partitions has to
+choose it (see `cluster.ring_paxos`).
 
 A partition moves from its present replica set to the next one in stages. Each stage is an epoch of its own:
 
@@ -23,21 +23,18 @@ use only the part in their own region: see `Ring.regional`.
 
 from __future__ import annotations
 
-import hashlib
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cache, cached_property
 from itertools import islice
 from types import MappingProxyType
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
 from respkv import formats
 from respkv.databases import DATABASES, SHARDS_DEFAULT, is_shard
-from respkv.errors import ConfigurationError
-from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId
-from respkv.placement.claim import Candidate, few_first_sets, first_runs, first_sets, in_turns, with_even_owners
+from respkv.ids import NodeId
 from respkv.placement.layout import Layout
 from respkv.placement.packing import NOBODY, OPTIONAL_DEFAULTS, PackedMember, pack_rows
 from respkv.placement.runs import keeps_runs
@@ -46,19 +43,17 @@ T = TypeVar("T")
 RING_SIZE_MIN = 16
 RING_SIZE_MAX = 16384
 EPOCH_MAX = 2**32 - 1
-"""Frames have four bytes for it."""
+"""The header of a frame has four bytes for the epoch."""
 FALLBACKS_MAX = 16
 """How many further nodes a preference list has. More would only make routes expensive in large clusters."""
 OWNERS_MAX = 64
-"""Among the owners of this many partitions there are nearly always that many nodes, or all."""
+"""How many partitions' owners are searched for fallbacks. That nearly always finds `FALLBACKS_MAX` nodes, or all."""
 STRIDE_SHARE = 0.382
 """Steps of this part of the ring, the golden section, visit all its parts evenly."""
 COPY, BOTH = 1, 2
 _STAGE_NEWS = {0: "no data moves any more", COPY: "data is copied", BOTH: "new copies are compared"}
 DEFAULT_REGION = "default"
 NO_GROUP = -1
-RECOVERY_LEAP = 1000
-"""By how much a recovery raises the epoch. The lost nodes may have chosen a few rings that nobody else knows."""
 
 ReplicaSet = tuple[int, ...]
 """Places in the list of members. The first node is the owner."""
@@ -82,12 +77,12 @@ class Member(msgspec.Struct, frozen=True, array_like=True, order=True):
 
 
 class Placement(NamedTuple):
-    """Where the reads and writes of a partition go at present. All three are the same unless it moves."""
+    """Where the reads and writes of a partition go. `present`, `counting` and `stored` differ only while it moves."""
 
     present: tuple[NodeId, ...]
     """The nodes that have all its data."""
     counting: tuple[NodeId, ...]
-    """The nodes that count for quorums. They should hold the same."""
+    """The nodes that count for quorums. Their copies should be equal."""
     stored: tuple[NodeId, ...]
     """The nodes that writes are sent to."""
     sizes: tuple[int, ...]
@@ -109,9 +104,9 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     """Identifies the cluster. Nodes of different clusters do not talk to each other."""
     members: tuple[Member, ...]
     sets: tuple[ReplicaSet, ...]
-    """Of each spread partition, and then of each database that is together."""
+    """The replica set of each spread partition, and then of each database that is together."""
     stage: int = 0
-    """Of the change in progress; 0 if there is none."""
+    """The stage of the change in progress: COPY, BOTH, or 0 if there is none."""
     moves: tuple[tuple[int, ReplicaSet], ...] = ()
     """The numbers of the replica sets that move, in order, with the next ones."""
     is_due: bool = False
@@ -163,7 +158,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         return found
 
     def group_of(self, partition: int) -> int:
-        """Return the group to which a partition belongs if it is in `deciding`, or else some other number."""
+        """Return the group of a partition. If the partition is not linearizable, the result is not in `deciding`."""
         layout = self.layout
         if partition < layout.ring_size:
             return DATABASES + partition // self.shard_width if self.shards else NO_GROUP
@@ -221,7 +216,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def spread_sets(self) -> tuple[ReplicaSet, ...]:
-        """The replica sets of the spread partitions. Unlike `sets`, those of a regional ring never leave its region."""
+        """The replica sets of the spread partitions. Unlike `sets`, they never leave a regional ring's region."""
         if not (self.used_in and self.shards):
             return self.sets[: self.size]
         return self.for_each_partition(
@@ -230,7 +225,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def different_sets(self) -> frozenset[ReplicaSet]:
-        """The present replica sets, each once. In small clusters many partitions have the same."""
+        """The present replica sets, each once. In small clusters many partitions have equal sets."""
         return frozenset(self.sets)
 
     @cached_property
@@ -350,7 +345,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         return tuple(place for place in replicas if self.members[place].region == region)
 
     def members_for(self, region: str) -> tuple[Member, ...]:
-        """Return the members with their shares of the copies of a region. Those of other regions have none."""
+        """Return all members with their weights for one region. Members of other regions get the weight 0."""
         return tuple(
             member if member.region == region else msgspec.structs.replace(member, weight=0) for member in self.members
         )
@@ -433,12 +428,12 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def _preference_lists(self) -> dict[int, tuple[NodeId, ...]]:
-        """Those that were needed so far. Most are never needed."""
+        """A cache of the preference lists, by partition. Most are never needed."""
         return {}
 
     @cached_property
     def _owners(self) -> list[int]:
-        """The owner of each partition. NOBODY: it is to leave."""
+        """The owner of each partition, or NOBODY if the owner is to leave."""
         owners = {
             replicas: replicas[0] if replicas and self.members[replicas[0]].weight else NOBODY
             for replicas in set(self.spread_sets)
@@ -474,7 +469,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def encoded(self) -> bytes:
-        """The ring as bytes. Those of equal rings are equal."""
+        """The ring as bytes. Equal rings have equal bytes."""
         return self._encode_with(mark=0)
 
     def marked(self, number: int) -> bytes:
@@ -492,7 +487,15 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
             optional.pop()
         moves = [(partition, *following) for partition, following in self.moves]
         change = (self.stage, len(moves), pack_rows(moves), self.is_due)
-        fields = (self.epoch, self.cluster, _packed(self.members), self.size, pack_rows(self.sets), *change, *optional)
+        fields = (
+            self.epoch,
+            self.cluster,
+            packed_members(self.members),
+            self.size,
+            pack_rows(self.sets),
+            *change,
+            *optional,
+        )
         return msgspec.msgpack.encode(fields)
 
     def news(self, former: Ring) -> str:
@@ -520,214 +523,6 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
             found.append(f"the cluster uses format {self.format}")
         return ", ".join(found)
 
-    # --- The next ring.
 
-    def _next(self, **changes: Any) -> Ring:
-        return msgspec.structs.replace(self, epoch=self.epoch + 1, **changes)
-
-    def _members_keeping(self, places: Collection[int]) -> tuple[Member, ...]:
-        """Return the members. Those at these places are to stay, and all others to leave."""
-        return tuple(
-            msgspec.structs.replace(member, weight=max(member.weight, 1) if place in places else 0)
-            for place, member in enumerate(self.members)
-        )
-
-    def with_members(self, members: Sequence[Member], *, is_due: bool = True) -> Ring:
-        """Return the next ring with other members, while its partitions stay where they are. New members come last."""
-        places = {member.node: place for place, member in enumerate(members)}
-        renamed = {place: places[member.node] for place, member in enumerate(self.members) if member.node in places}
-        new_sets = {replicas: tuple(renamed[place] for place in replicas) for replicas in self.different_sets}
-        return self._next(
-            members=tuple(members),
-            sets=tuple(new_sets[replicas] for replicas in self.sets),
-            moves=tuple((partition, tuple(renamed[place] for place in replicas)) for partition, replicas in self.moves),
-            is_due=is_due or self.is_due,
-        )
-
-    def with_weights(self, weights: Mapping[NodeId, int]) -> Ring:
-        """Return the next ring with other shares for some members.
-
-        If they have a part in the present change, it begins anew.
-        """
-        members = [
-            msgspec.structs.replace(member, weight=weights.get(member.node, member.weight)) for member in self.members
-        ]
-        start = msgspec.structs.replace(self, stage=0, moves=()) if self.holders & weights.keys() else self
-        return start.with_members(members)
-
-    def with_format(self, number: int) -> Ring:
-        """Return the next ring in another format. The first one with databases places them on the present holders."""
-        following = self._next(format=number)
-        if not formats.DATABASES.is_in(number) or self.together_count:
-            return following
-        holders = sorted(set().union(*self.different_sets))
-        staying = [place for place in holders if self.members[place].weight] or holders
-        return following.with_databases(staying, count=DATABASES - 1)
-
-    def with_databases(self, places: Sequence[int], *, count: int, machines: Machines = NO_MACHINES) -> Ring:
-        """Return this ring with replica sets for `count` databases, on the members at these places."""
-        added = self._few_sets(places, count=count, machines=machines)
-        # The new sets take no part in a change that is under way, so another one has to follow.
-        is_due = self.is_due or bool(self.stage) or len(added[0]) < self.replica_count
-        return msgspec.structs.replace(self, sets=self.sets + added, together_count=count, is_due=is_due)
-
-    def _few_sets(self, places: Sequence[int], *, count: int, machines: Machines) -> tuple[ReplicaSet, ...]:
-        """Return new replica sets for some databases or shards, on the members at these places."""
-        parts = []
-        for region in self.regions:
-            if inside := self.within(region, tuple(places)):
-                members = [self.members[place] for place in inside]
-                nodes = [node._replace(weight=node.weight or 1) for node in candidates(members, machines)]
-                sets = first_sets(nodes, ring_size=count, replica_count=self.regional(region).replica_count)
-                parts.append(_renumbered(in_turns(with_even_owners(sets, nodes)), inside))
-        return joined_sets(parts)
-
-    def with_default_named(self, region: str) -> Ring:
-        """Return the next ring, in which the default region has a name."""
-        return self._next(
-            members=tuple(
-                msgspec.structs.replace(member, region=region) if member.region == DEFAULT_REGION else member
-                for member in self.members
-            )
-        )
-
-    def with_consistency(
-        self, switched: Iterable[int], *, db0_shards: int = 0, machines: Machines = NO_MACHINES
-    ) -> Ring:
-        """Return the next ring, in which these databases have the other consistency. `db0_shards` of 0 keeps that.
-
-        If the shards change, database 0 has to be empty, and no partition may move. New shards get their replicas at
-        once. Without shards, the partitions are to be divided anew, because a few long runs are uneven.
-        """
-        linearizable = tuple(sorted(set(self.linearizable).symmetric_difference(switched)))
-        following = self._next(linearizable=linearizable, db0_shards=db0_shards or self.db0_shards)
-        if following.shards == self.shards:
-            return following
-        assert not self.stage
-        if not following.shards:
-            return msgspec.structs.replace(following, is_due=True)
-        staying = [place for place, member in enumerate(self.members) if member.weight]
-        spread = following.for_each_partition(self._few_sets(staying, count=following.shards, machines=machines))
-        return msgspec.structs.replace(following, sets=spread + self.sets[self.size :])
-
-    def with_disks(self, disks: Mapping[NodeId, str]) -> Ring:
-        """Return this ring with the names of the directories of some nodes."""
-        members = [msgspec.structs.replace(member, disk=disks.get(member.node, member.disk)) for member in self.members]
-        return msgspec.structs.replace(self, members=tuple(members))
-
-    def moving_to(self, sets: Sequence[ReplicaSet]) -> Ring:
-        """Return the next ring, which begins to move partitions.
-
-        If none has to move, nothing but the owners changes.
-        """
-        moves = {
-            partition: new
-            for partition, (old, new) in enumerate(zip(self.sets, sets, strict=True))
-            if old != new and set(old) != set(new)
-        }
-        if not moves:
-            return self._next(sets=tuple(sets), is_due=False)
-        reordered = tuple(self.sets[partition] if partition in moves else new for partition, new in enumerate(sets))
-        return self._next(sets=reordered, stage=COPY, moves=tuple(moves.items()), is_due=False)
-
-    def at_stage(self, stage: int) -> Ring:
-        """Return the next ring, with another stage of the present change.
-
-        After the last one, the next replica sets are the only ones.
-        """
-        if stage <= BOTH:
-            return self._next(stage=stage)
-        moves = dict(self.moves)
-        return self._next(
-            sets=tuple(moves.get(partition, replicas) for partition, replicas in enumerate(self.sets)),
-            stage=0,
-            moves=(),
-        )
-
-    def without(self, lost: Collection[NodeId]) -> Ring:
-        """Return the ring after a recovery: nodes that are lost for ever hold nothing.
-
-        The partitions are to be divided anew.
-        """
-        gone = {place for node, place in self.places.items() if node in lost}
-        staying = [place for place in range(len(self.members)) if place not in gone]
-        # If all others were told to leave, they have to stay.
-        left = [place for place in staying if self.members[place].weight] or staying
-        sets = [tuple(place for place in replicas if place not in gone) for replicas in self.sets]
-        return msgspec.structs.replace(
-            self,
-            epoch=self.epoch + RECOVERY_LEAP,
-            members=self._members_keeping(left),
-            # All copies of some partitions may be lost. Then these begin anew, empty.
-            sets=tuple(
-                replicas or (left[(number // self.shard_width if number < self.size else number) % len(left)],)
-                for number, replicas in enumerate(sets)
-            ),
-            stage=0,
-            moves=(),
-            is_due=True,
-        )
-
-    def unmoved(self) -> Ring:
-        """Return the next ring, without the present change.
-
-        Members that were joining leave, and those that were to leave stay.
-        """
-        members = self._members_keeping({self.places[node] for node in self.settled})
-        return self._next(members=members, stage=0, moves=(), is_due=False)
-
-
-def candidates(members: Sequence[Member], machines: Machines) -> list[Candidate]:
-    """Return the members of one region for a plan: without machines, unless all that stay have a known one."""
-    are_known = all(member.node in machines for member in members if member.weight)
-    return [Candidate(each.zone, each.weight, machines.get(each.node, "") if are_known else "") for each in members]
-
-
-def _packed(members: Iterable[Member]) -> list[PackedMember]:
+def packed_members(members: Iterable[Member]) -> list[PackedMember]:
     return [PackedMember(each.node, each.zone, each.weight, each.disk, each.since) for each in members]
-
-
-def _renumbered(sets: Sequence[ReplicaSet], places: Sequence[int]) -> list[ReplicaSet]:
-    return [tuple(places[index] for index in replicas) for replicas in sets]
-
-
-def joined_sets(parts: Sequence[Sequence[ReplicaSet]]) -> tuple[ReplicaSet, ...]:
-    """Return the whole replica sets, given those of each region."""
-    return tuple(sum(replicas, ()) for replicas in zip(*parts, strict=True))
-
-
-def unfounded_ring(me: Member, *, ring_size: int) -> Ring:
-    """Return the ring of a node that belongs to no cluster yet."""
-    return Ring(0, NO_CLUSTER, (me,), ((),) * ring_size)
-
-
-def first_ring(
-    members: Sequence[Member],
-    *,
-    ring_size: int,
-    replica_count: int = 3,
-    format_in_use: int = formats.BASE,
-    is_spread: bool = True,
-    machines: Machines = NO_MACHINES,
-) -> Ring:
-    """Return the first ring of a cluster. `is_spread` is about database 0, in a format with databases."""
-    ordered = tuple(sorted(members, key=lambda member: (member.region, member)))
-    if len({member.node for member in ordered}) != len(ordered):
-        msg = "two founding members have the same id"
-        raise ConfigurationError(msg)
-    if len(ordered) > ring_size:
-        msg = f"ring-size {ring_size} is smaller than the number of founding members ({len(ordered)})"
-        raise ConfigurationError(msg)
-    cluster = hashlib.sha256(msgspec.msgpack.encode((_packed(ordered), ring_size))).digest()[:CLUSTER_BYTES]
-    # Each node that is migrated from format 1 works out this ring alone, so that of earlier formats cannot change.
-    divide = few_first_sets if formats.FEW_SETS.is_in(format_in_use) else first_sets
-    divide = first_runs if keeps_runs(ring_size, format_in_use) else divide
-    parts = []
-    for region in sorted({member.region for member in ordered}):
-        inside = [place for place, member in enumerate(ordered) if member.region == region]
-        nodes = candidates([ordered[place] for place in inside], machines)
-        parts.append(_renumbered(divide(nodes, ring_size=ring_size, replica_count=replica_count), inside))
-    ring = Ring(1, cluster, ordered, joined_sets(parts), format=format_in_use)
-    if not formats.DATABASES.is_in(format_in_use):
-        return ring
-    return ring.with_databases(range(len(ordered)), count=DATABASES - is_spread, machines=machines)

@@ -22,6 +22,7 @@ from respkv.cluster.state import ClusterState
 from respkv.cluster.upgrades import Upgrades
 from respkv.errors import ClientError
 from respkv.ids import NodeId
+from respkv.placement import next_ring
 from respkv.placement.planning import copies_problem
 from respkv.placement.ring import DEFAULT_REGION, Member, Ring
 
@@ -86,7 +87,7 @@ class RegionJoining:
                 cluster.turn.events.append(("warning", f"region is {region}, not {wanted} as the file says. {advice}"))
         elif not ring.stage and self._upgrades.want(formats.REGIONS):
             self._look_at = math.inf
-            self._upgrades.start(self._ring_paxos.choose(ring.with_default_named(wanted)), self._ended)
+            self._upgrades.start(self._ring_paxos.choose(next_ring.with_default_named(ring, wanted)), self._ended)
 
     def _ended(self, _: bytes) -> None:
         self._look_at = self._cluster.turn.now + LOOK_S

@@ -12,7 +12,8 @@ from respkv.cli import adopt
 from respkv.cluster.state import NODE_FILE, RING_FILE, VOTES_FILE
 from respkv.errors import StorageError
 from respkv.placement.decoding import decode_ring, format_of_file
-from respkv.placement.ring import Member, first_ring
+from respkv.placement.next_ring import first_ring
+from respkv.placement.ring import Member
 from respkv.storage.disk.directory import DataDirectory, state_path
 from respkv.storage.disk.files import read_checked, write_atomic
 from respkv.storage.small_files import COPIED_NAME, FORMAT_NAME

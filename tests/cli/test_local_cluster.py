@@ -15,7 +15,8 @@ from respkv.client.connection import LOOPBACK
 from respkv.config.conf_file import configure
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError, RefusedError
-from respkv.placement.ring import Member, first_ring, unfounded_ring
+from respkv.placement.next_ring import first_ring, unfounded_ring
+from respkv.placement.ring import Member
 from respkv.storage.disk.files import DirectoryLock, write_atomic
 from tests.upgrades import stored
 from tests.upgrades.releases import FORMAT_1, FORMAT_2

@@ -13,7 +13,9 @@ from respkv.cluster.ring_paxos import Proposal, RingChangedError, RingPaxos
 from respkv.cluster.state import ClusterState
 from respkv.config.settings import Settings
 from respkv.config.shared_config import founding_config
-from respkv.placement.ring import Member, Ring, first_ring
+from respkv.placement import next_ring
+from respkv.placement.next_ring import first_ring
+from respkv.placement.ring import Member, Ring
 from respkv.resp.writer import OK
 from respkv.transport.steps import Pause, Rpc, RpcRequest
 from respkv.transport.turn import Turn
@@ -100,7 +102,7 @@ class Voter:
 
 def weighing(weight: int) -> Ring:
     """Return a next ring, in which the first node has another weight."""
-    return RING.with_members([msgspec.structs.replace(RING.members[0], weight=weight), *RING.members[1:]])
+    return next_ring.with_members(RING, [msgspec.structs.replace(RING.members[0], weight=weight), *RING.members[1:]])
 
 
 def test_a_proposer_that_restarts_does_not_use_its_ballots_again() -> None:
@@ -124,14 +126,14 @@ def test_a_recovery_that_was_not_finished_changes_no_votes() -> None:
     """Otherwise voters would forget a ring that may be in force, and choose another one with the same epoch."""
     a, b, c, d, e = (Voter(node) for node in (A, B, C, D, E))
     a.propose(weighing(2), [a, b, c], accepting=[a, b, c])
-    d.propose(RING.without([A]), [b, c, d, e], accepting=[], lost=frozenset([A]))
+    d.propose(next_ring.without(RING, [A]), [b, c, d, e], accepting=[], lost=frozenset([A]))
     e.propose(weighing(3), [b, c, e])
     assert (e.cluster.ring.epoch, e.cluster.ring.members[0].weight) == (2, 2)
 
 
 def test_a_usual_change_finishes_a_recovery() -> None:
     b, c, d, e = (Voter(node) for node in (B, C, D, E))
-    recovered = RING.without([A])
+    recovered = next_ring.without(RING, [A])
     b.propose(recovered, [b, c, d, e], accepting=[c, d], lost=frozenset([A]))
     e.propose(weighing(3), [c, d, e])
     assert e.cluster.ring.epoch == recovered.epoch
@@ -139,7 +141,7 @@ def test_a_usual_change_finishes_a_recovery() -> None:
 
 def test_a_recovery_is_in_force_although_lost_nodes_have_chosen_another_ring(monkeypatch: pytest.MonkeyPatch) -> None:
     d, e = Voter(D), Voter(E)
-    recovered = RING.without([A, B, C])
+    recovered = next_ring.without(RING, [A, B, C])
 
     def answer(proposal: bytes) -> bytes:
         """Let one of the lost nodes send its ring before this answer."""

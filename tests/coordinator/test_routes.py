@@ -13,7 +13,9 @@ from respkv.config.quorums import Quorums
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.routes import Route, View
 from respkv.ids import NodeId
-from respkv.placement.ring import Member, first_ring
+from respkv.placement import next_ring
+from respkv.placement.next_ring import first_ring
+from respkv.placement.ring import Member
 from tests.support.addresses import node_id_at
 
 NODES = sorted(node_id_at("127.0.0.1", 17001 + number) for number in range(7))
@@ -139,9 +141,9 @@ def test_a_table_that_keeps_former_routes_equals_a_new_one(
         former = drawn[0]
         if moves:
             ring = (
-                ring.at_stage(ring.stage + 1)
+                next_ring.at_stage(ring, ring.stage + 1)
                 if ring.stage
-                else ring.moving_to((*ring.sets[:32], *ring.sets[33:], ring.sets[32]))
+                else next_ring.moving_to(ring, (*ring.sets[:32], *ring.sets[33:], ring.sets[32]))
             )
 
 

@@ -7,7 +7,8 @@ import pytest
 from respkv import formats
 from respkv.databases import DATABASES, PREFIX_START, prefix_for
 from respkv.placement.decoding import decode_ring
-from respkv.placement.ring import Member, first_ring
+from respkv.placement.next_ring import first_ring
+from respkv.placement.ring import Member
 from tests.simulation.scene import Scene
 from tests.support.harness import World
 

@@ -23,7 +23,8 @@ from respkv.node.membership.founding import Application, NotYetError
 from respkv.node.membership.joining import DISMISSAL_S, PATIENCE_S
 from respkv.node.node import SLACK_S, Node
 from respkv.node.startup import Startup
-from respkv.placement.ring import Member, first_ring
+from respkv.placement.next_ring import first_ring
+from respkv.placement.ring import Member
 from respkv.storage.small_files import COMPLETE_NAME
 from tests.support.addresses import address_at
 from tests.support.harness import World

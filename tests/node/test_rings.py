@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.node import turns
+from respkv.placement import next_ring
 from respkv.placement.ring import BOTH, Member, Ring
 from respkv.transport import frames
 from tests.support.harness import World
@@ -19,7 +20,7 @@ def use(world: World, ring: Ring) -> None:
 
 def turned(ring: Ring) -> Ring:
     """The next ring, in which each partition has the replicas of its neighbour."""
-    return ring.moving_to((*ring.sets[1:], ring.sets[0])).at_stage(3)
+    return next_ring.at_stage(next_ring.moving_to(ring, (*ring.sets[1:], ring.sets[0])), 3)
 
 
 @pytest.mark.slow
@@ -44,7 +45,7 @@ def test_a_node_is_asked_to_be_a_fallback_for_a_new_member_in_the_turn_in_which_
     """
     world = World(3)
     sender, node = world.nodes[:2]
-    ring = node.cluster.ring.with_members([*node.cluster.ring.members, Member("f" * 40)])
+    ring = next_ring.with_members(node.cluster.ring, [*node.cluster.ring.members, Member("f" * 40)])
     header = frames.pack_header(sender.clock.last, ring.epoch, sender.cluster.config_hash)
     messages = [(frames.RING, ring.encoded), (frames.FALLBACK_WRITE, frames.pack_owners(("f" * 40,)) + b"\x90")]
     arrivals = [(turns.PEER_FRAME, sender.me, header + frames.pack_message(kind, 1, body)) for kind, body in messages]
@@ -59,11 +60,13 @@ def test_replicas_refuse_writes_by_an_older_ring() -> None:
         # Only this test changes the ring, and tells others of it.
         vars(node.ring_changes)["_next"] = vars(node.cluster)["_may_send"] = lambda *_: None
     first = world.nodes[0].cluster.ring
-    moving = first.moving_to([tuple(place for place in range(6) if place not in replicas) for replicas in first.sets])
+    moving = next_ring.moving_to(
+        first, [tuple(place for place in range(6) if place not in replicas) for replicas in first.sets]
+    )
     use(world, moving)
     # Node 1 hears late of the next stage. Until then, what it sends to the next replicas of the key is lost.
     world.slow_s[0, 1] = 0.05
-    use(world, moving.at_stage(BOTH))
+    use(world, next_ring.at_stage(moving, BOTH))
     present = moving.placements[world.nodes[0].store.partition(b"k3")].present
     assert world.nodes[1].me in present
     deliver, coordinator = world.deliver, world.nodes[1]
@@ -74,5 +77,5 @@ def test_replicas_refuse_writes_by_an_older_ring() -> None:
 
     vars(world)["deliver"] = deliver_some
     assert world.connect(1).ask("SET k3 v") == b"+OK\r\n"
-    use(world, moving.at_stage(BOTH).at_stage(BOTH + 1))
+    use(world, next_ring.at_stage(next_ring.at_stage(moving, BOTH), BOTH + 1))
     assert world.connect(0).ask("GET k3") == b"$1\r\nv\r\n"

@@ -7,9 +7,11 @@ from types import SimpleNamespace
 import pytest
 
 from respkv import formats
+from respkv.placement import next_ring
 from respkv.placement.claim import Candidate, find_shares
+from respkv.placement.next_ring import first_ring
 from respkv.placement.planning import wanted_counts
-from respkv.placement.ring import BOTH, Member, first_ring
+from respkv.placement.ring import BOTH, Member
 from respkv.repair.rebalancing.ring_changes import next_sets
 
 
@@ -38,7 +40,7 @@ def test_databases_stay_even_while_nodes_join_and_leave(zones):
                 assert held[place] <= share + 1, seed
                 assert led[place] <= share / 3 + 1, seed
             if len(nodes) == 9 or (len(nodes) > 3 and rng.random() < 0.5):
-                ring = ring.with_weights({ring.members[rng.choice(list(nodes))].node: 0})
+                ring = next_ring.with_weights(ring, {ring.members[rng.choice(list(nodes))].node: 0})
             else:
-                ring = ring.with_members([*ring.members, members[len(ring.members)]])
-            ring = ring.moving_to(planned(ring)).at_stage(BOTH + 1)
+                ring = next_ring.with_members(ring, [*ring.members, members[len(ring.members)]])
+            ring = next_ring.at_stage(next_ring.moving_to(ring, planned(ring)), BOTH + 1)

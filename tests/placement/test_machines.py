@@ -10,10 +10,12 @@ import msgspec
 import pytest
 
 from respkv import formats
+from respkv.placement import next_ring
 from respkv.placement.claim import OVERLOAD_MAX, Candidate, Plan, Sets, find_machine_limit, find_shares, first_sets
 from respkv.placement.machines import can_be_mended, find_shared
+from respkv.placement.next_ring import first_ring
 from respkv.placement.planning import next_counts, plan_sets
-from respkv.placement.ring import Machines, Member, Ring, first_ring
+from respkv.placement.ring import Machines, Member, Ring
 
 
 def cluster(*sizes: int, zones: Sequence[str] = (), region: str = "default") -> tuple[list[Member], dict[str, str]]:
@@ -104,7 +106,7 @@ def test_one_machine_or_one_for_each_node_or_an_unknown_one_changes_nothing(name
     ring = founded(members, machines, size=64)
     assert ring == founded(members, {}, size=64)
     assert not can_be_mended(ring, machines)
-    leaving = ring.with_weights({members[0].node: 0})
+    leaving = next_ring.with_weights(ring, {members[0].node: 0})
     assert planned(leaving, machines, mends=True) == planned(leaving, {})
 
 
@@ -114,7 +116,10 @@ def test_one_machine_or_one_for_each_node_or_an_unknown_one_changes_nothing(name
 def test_joins_and_leaves_move_as_little_as_without_machines(sizes: tuple[int, ...], *, is_crowded: bool) -> None:
     members, machines = cluster(sizes[0] + 1, *sizes[1:])
     ring = founded(members[1:], {} if is_crowded else machines)
-    for changed in (ring.with_members([*ring.members, members[0]]), ring.with_weights({members[1].node: 0})):
+    for changed in (
+        next_ring.with_members(ring, [*ring.members, members[0]]),
+        next_ring.with_weights(ring, {members[1].node: 0}),
+    ):
         after = planned(changed, machines)
         assert copies(changed, after) <= 1.25 * copies(changed, planned(changed, {}))
         assert find_shared(after, machines).majority <= find_shared(ring, machines).majority
@@ -124,7 +129,7 @@ def test_a_third_machine_takes_one_copy_of_everything() -> None:
     members, machines = cluster(3, 3, 3)
     ring = founded(members[:6], machines, size=64)
     assert most_together(ring, machines).keys() == {2}
-    grown = ring.with_members([*ring.members, *members[6:]])
+    grown = next_ring.with_members(ring, [*ring.members, *members[6:]])
     assert most_together(planned(grown, machines), machines).keys() == {1}
 
 

@@ -6,9 +6,11 @@ import msgspec
 import pytest
 
 from respkv import formats
+from respkv.placement import next_ring
 from respkv.placement.decoding import decode_ring
+from respkv.placement.next_ring import first_ring
 from respkv.placement.planning import copies_problem, has_wanted_counts, next_counts, plan_sets
-from respkv.placement.ring import BOTH, Member, first_ring
+from respkv.placement.ring import BOTH, Member
 
 
 def members(**counts):
@@ -25,7 +27,7 @@ def moving(ring):
     with pytest.raises(StopIteration) as end:  # noqa: PT012
         while True:
             next(steps)
-    return ring.moving_to(end.value.value)
+    return next_ring.moving_to(ring, end.value.value)
 
 
 def test_each_region_holds_its_own_copies():
@@ -39,7 +41,7 @@ def test_each_region_holds_its_own_copies():
 
 
 def test_a_linearizable_database_keeps_all_its_copies():
-    ring = ring_of(eu=3, us=1).with_consistency([2])
+    ring = next_ring.with_consistency(ring_of(eu=3, us=1), [2])
     regional = ring.regional("us")
     assert len(regional.placements[ring.layout.first(2)].stored) == 4
     assert len(regional.placements[ring.layout.first(1)].stored) == regional.replica_count == 1
@@ -47,22 +49,22 @@ def test_a_linearizable_database_keeps_all_its_copies():
 
 def test_a_new_region_gets_one_copy_and_then_the_others():
     alone = ring_of(eu=3)
-    first = moving(alone.with_members([*alone.members, *members(us=3)]))
+    first = moving(next_ring.with_members(alone, [*alone.members, *members(us=3)]))
     assert not first.regional("eu").moves
-    for ring in (first, first.at_stage(BOTH)):
+    for ring in (first, next_ring.at_stage(first, BOTH)):
         assert {(len(each.counting), len(each.stored)) for each in ring.regional("us").placements_of_sets} == {(0, 1)}
-    copied = first.at_stage(BOTH + 1)
+    copied = next_ring.at_stage(first, BOTH + 1)
     assert not has_wanted_counts(copied, 3)
-    done = moving(copied).at_stage(BOTH + 1)
+    done = next_ring.at_stage(moving(copied), BOTH + 1)
     assert has_wanted_counts(done, 3)
     assert done.regional("eu").sets == alone.sets
 
 
 def test_a_region_that_leaves_keeps_its_replicas_to_the_end():
     ring = ring_of(eu=3, us=3)
-    leaving = moving(ring.with_weights(dict.fromkeys(ring.members_in("us"), 0))).at_stage(BOTH)
+    leaving = next_ring.at_stage(moving(next_ring.with_weights(ring, dict.fromkeys(ring.members_in("us"), 0))), BOTH)
     assert leaving.regional("us").placements == ring.regional("us").placements
-    assert leaving.at_stage(BOTH + 1).holders == ring.members_in("eu")
+    assert next_ring.at_stage(leaving, BOTH + 1).holders == ring.members_in("eu")
 
 
 def test_more_than_sixteen_copies_are_refused():

@@ -10,8 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from respkv.errors import ConfigurationError
+from respkv.placement import next_ring
 from respkv.placement.decoding import decode_ring, format_of_file
-from respkv.placement.ring import BOTH, COPY, Member, Ring, first_ring, unfounded_ring
+from respkv.placement.next_ring import first_ring, unfounded_ring
+from respkv.placement.ring import BOTH, COPY, Member, Ring
 from tests.support.addresses import node_id_at
 
 MEMBERS = [Member(node_id_at("127.0.0.1", 17001 + number), f"zone-{number % 2}") for number in range(5)]
@@ -19,13 +21,13 @@ MEMBERS = [Member(node_id_at("127.0.0.1", 17001 + number), f"zone-{number % 2}")
 
 def test_format_2_has_the_nine_fields_that_earlier_releases_read_and_a_mark_stays_in_the_file() -> None:
     ring = first_ring(MEMBERS, ring_size=16)
-    following = ring.with_format(3)
+    following = next_ring.with_format(ring, 3)
     files = [ring.marked(2), ring.marked(3), following.marked(3)]
     assert [(len(msgspec.msgpack.decode(data)), format_of_file(data)) for data in files] == [(9, 2), (11, 3), (10, 3)]
     assert [decode_ring(data).encoded for data in files] == [ring.encoded, ring.encoded, following.encoded]
-    assert decode_ring(following.encoded).without([MEMBERS[0].node]).format == 3
+    assert next_ring.without(decode_ring(following.encoded), [MEMBERS[0].node]).format == 3
     with pytest.raises(msgspec.DecodeError, match="ring of format 99"):
-        decode_ring(ring.with_format(99).encoded)
+        decode_ring(next_ring.with_format(ring, 99).encoded)
 
 
 def test_only_equal_rings_have_the_same_digest() -> None:
@@ -45,18 +47,18 @@ def test_only_equal_rings_have_the_same_digest() -> None:
 def test_the_log_says_what_is_different_in_a_new_ring() -> None:
     first = first_ring(MEMBERS[:4], ring_size=16)
     names = [member.node[:8] for member in MEMBERS]
-    grown = first.with_members([*first.members, MEMBERS[4]])
+    grown = next_ring.with_members(first, [*first.members, MEMBERS[4]])
     assert grown.news(first) == f"{names[4]} joins"
-    leaving = grown.with_weights({MEMBERS[4].node: 0})
+    leaving = next_ring.with_weights(grown, {MEMBERS[4].node: 0})
     assert leaving.news(grown) == f"{names[4]} is to leave"
     assert grown.news(leaving) == f"{names[4]} is to stay"
     assert first.news(leaving) == f"{names[4]} is forgotten"
-    moved = first.with_members([*first.members[:3], msgspec.structs.replace(first.members[3], zone="else")])
+    moved = next_ring.with_members(first, [*first.members[:3], msgspec.structs.replace(first.members[3], zone="else")])
     assert moved.news(first) == f"{first.members[3].node[:8]} is in another zone (see respkv rebalance)"
-    moving = first.moving_to([replicas[:2] for replicas in first.sets])
+    moving = next_ring.moving_to(first, [replicas[:2] for replicas in first.sets])
     assert moving.news(first) == "data is copied"
-    assert moving.at_stage(BOTH).news(moving) == "new copies are compared"
-    assert moving.at_stage(BOTH + 1).news(moving) == "no data moves any more"
+    assert next_ring.at_stage(moving, BOTH).news(moving) == "new copies are compared"
+    assert next_ring.at_stage(moving, BOTH + 1).news(moving) == "no data moves any more"
 
 
 def test_invalid_founding_members_are_refused() -> None:
@@ -79,12 +81,12 @@ def test_a_partition_moves_in_stages() -> None:
     a, b, c, d = (member.node for member in sorted(MEMBERS)[:4])
     members = [Member(node) for node in (a, b, c, d)]
     steady = Ring(1, bytes(16), tuple(members), ((0, 1, 2),) * 16)
-    moving = steady.moving_to([(0, 1, 3)] + [(0, 1, 2)] * 15)
+    moving = next_ring.moving_to(steady, [(0, 1, 3)] + [(0, 1, 2)] * 15)
     assert moving.placements[1] == steady.placements[1] == ((a, b, c), (a, b, c), (a, b, c), (3,), ())
     assert moving.placements[0] == ((a, b, c), (a, b, c), (a, b, c, d), (3,), ())
-    both = moving.at_stage(2)
+    both = next_ring.at_stage(moving, 2)
     assert both.placements[0] == ((a, b, c), (a, b, c, d), (a, b, c, d), (3, 3), (c,))
-    done = both.at_stage(3)
+    done = next_ring.at_stage(both, 3)
     assert done.placements[0] == ((a, b, d), (a, b, d), (a, b, d), (3,), ())
     assert [ring.epoch for ring in (moving, both, done)] == [2, 3, 4]
     # The new node votes once it holds something for good.
@@ -93,24 +95,29 @@ def test_a_partition_moves_in_stages() -> None:
 
 def test_of_two_nodes_only_the_older_one_votes() -> None:
     ring = first_ring(MEMBERS[:1], ring_size=16)
-    both = ring.with_members([*ring.members, MEMBERS[1]]).moving_to([(0, 1)] * 16).at_stage(3)
+    both = next_ring.at_stage(
+        next_ring.moving_to(next_ring.with_members(ring, [*ring.members, MEMBERS[1]]), [(0, 1)] * 16), 3
+    )
     assert both.voters == {MEMBERS[0].node}
 
 
 def test_members_can_leave_the_list() -> None:
     ring = first_ring(MEMBERS, ring_size=64, replica_count=1)
     gone = ring.members[1]
-    emptied = ring.moving_to(
-        [tuple(place if place != 1 else 0 for place in replicas) for replicas in ring.sets]
-    ).at_stage(3)
-    left = emptied.with_members([member for member in ring.members if member != gone], is_due=False)
+    emptied = next_ring.at_stage(
+        next_ring.moving_to(ring, [tuple(place if place != 1 else 0 for place in replicas) for replicas in ring.sets]),
+        3,
+    )
+    left = next_ring.with_members(emptied, [member for member in ring.members if member != gone], is_due=False)
     assert left.placements == emptied.placements
 
 
 def test_nodes_that_were_told_to_leave_stay_if_all_others_are_lost() -> None:
     ring = first_ring(MEMBERS, ring_size=16)
-    leaving = ring.with_members([*ring.members[:3], *(Member(member.node, weight=0) for member in ring.members[3:])])
-    recovered = leaving.without([member.node for member in ring.members[:3]])
+    leaving = next_ring.with_members(
+        ring, [*ring.members[:3], *(Member(member.node, weight=0) for member in ring.members[3:])]
+    )
+    recovered = next_ring.without(leaving, [member.node for member in ring.members[:3]])
     assert [member.weight for member in recovered.members] == [0, 0, 0, 1, 1]
     assert decode_ring(recovered.encoded) == recovered
 
@@ -161,6 +168,6 @@ def test_databases_that_are_placed_during_a_move_are_planned_again() -> None:
     """N fell to 1 while they got three replicas. With N=3 again, database 0 kept a single copy."""
     members = [Member(f"{number:x}" * 40) for number in range(1, 4)]
     ring = first_ring(members, ring_size=16, replica_count=3, format_in_use=3)
-    moving = ring.moving_to(tuple(replicas[:1] for replicas in ring.sets))
-    ended = moving.with_format(4).at_stage(BOTH + 1)
+    moving = next_ring.moving_to(ring, tuple(replicas[:1] for replicas in ring.sets))
+    ended = next_ring.at_stage(next_ring.with_format(moving, 4), BOTH + 1)
     assert ({len(replicas) for replicas in ended.sets}, ended.is_due) == ({1, 3}, True)

@@ -9,9 +9,11 @@ import msgspec
 import pytest
 
 from respkv import formats
+from respkv.placement import next_ring
 from respkv.placement.claim import few_first_sets, find_shares, find_zone_limit
+from respkv.placement.next_ring import candidates, first_ring
 from respkv.placement.planning import next_counts, plan_sets
-from respkv.placement.ring import BOTH, NO_MACHINES, Machines, Member, ReplicaSet, Ring, candidates, first_ring
+from respkv.placement.ring import BOTH, NO_MACHINES, Machines, Member, ReplicaSet, Ring
 
 SIZE = 1024
 RUNS_MAX = 72
@@ -33,7 +35,7 @@ def settled(ring: Ring, replication_factor: int = 3) -> Ring:
         try:
             next(steps)
         except StopIteration as end:
-            return ring.moving_to(end.value).at_stage(BOTH + 1)
+            return next_ring.at_stage(next_ring.moving_to(ring, end.value), BOTH + 1)
 
 
 def spread(ring: Ring) -> tuple[ReplicaSet, ...]:
@@ -85,7 +87,7 @@ def test_joins_keep_runs_and_copy_only_what_the_new_node_gets(zones: str, founde
     nodes = members(zones)
     ring = founded(nodes[:founders])
     for place in range(founders, len(nodes)):
-        before = ring.with_members([*ring.members, nodes[place]])
+        before = next_ring.with_members(ring, [*ring.members, nodes[place]])
         ring = settled(before)
         assert runs(ring) <= RUNS_MAX
         assert copies(before, ring) == sum(place in replicas for replicas in spread(ring))
@@ -94,7 +96,7 @@ def test_joins_keep_runs_and_copy_only_what_the_new_node_gets(zones: str, founde
 
 def test_a_leave_copies_only_what_the_node_held() -> None:
     nodes = members("a" * 6)
-    before = founded(nodes).with_weights({nodes[1].node: 0})
+    before = next_ring.with_weights(founded(nodes), {nodes[1].node: 0})
     ring = settled(before)
     assert copies(before, ring) == SIZE / 2
     assert runs(ring) <= RUNS_MAX
@@ -113,9 +115,9 @@ def test_earlier_formats_deal_as_before_and_the_switch_moves_nothing() -> None:
     nodes = members("a" * 5)
     earlier = founded(nodes, number=EARLIER)
     assert spread(earlier) == few_first_sets(candidates(nodes, {}), ring_size=SIZE, replica_count=3)
-    switched = earlier.with_format(formats.RUNS.format)
+    switched = next_ring.with_format(earlier, formats.RUNS.format)
     assert spread(settled(switched)) == spread(earlier)
-    joined = switched.with_members(members("a" * 6))
+    joined = next_ring.with_members(switched, members("a" * 6))
     grown = settled(joined)
     assert copies(joined, grown) == sum(5 in replicas for replicas in spread(grown))
     check_shares(grown, within=0.02)

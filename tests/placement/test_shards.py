@@ -10,10 +10,12 @@ import msgspec
 import pytest
 
 from respkv import formats
+from respkv.placement import next_ring
 from respkv.placement.claim import MOST
 from respkv.placement.decoding import decode_ring
+from respkv.placement.next_ring import first_ring
 from respkv.placement.planning import has_wanted_counts, next_counts, plan_sets, wanted_counts
-from respkv.placement.ring import BOTH, Member, first_ring
+from respkv.placement.ring import BOTH, Member
 
 
 def member(number, *, region="eu", zones=0, since=0):
@@ -23,7 +25,7 @@ def member(number, *, region="eu", zones=0, since=0):
 def founded(members, *, shards, copies=3, machines=None):
     machines = machines or {}
     ring = first_ring(members, ring_size=64, replica_count=copies, format_in_use=formats.NEWEST, machines=machines)
-    return ring.with_consistency([0], db0_shards=shards, machines=machines)
+    return next_ring.with_consistency(ring, [0], db0_shards=shards, machines=machines)
 
 
 def moving(ring, copies=3, machines=None):
@@ -32,13 +34,13 @@ def moving(ring, copies=3, machines=None):
         while True:
             next(steps)
     except StopIteration as end:
-        return checked(ring.moving_to(end.value))
+        return checked(next_ring.moving_to(ring, end.value))
 
 
 def at_rest(ring, copies=3, machines=None):
     while ring.is_due or not has_wanted_counts(ring, copies):
         ring = moving(ring, copies, machines)
-        ring = checked(checked(ring.at_stage(BOTH)).at_stage(BOTH + 1)) if ring.stage else ring
+        ring = checked(next_ring.at_stage(checked(next_ring.at_stage(ring, BOTH)), BOTH + 1)) if ring.stage else ring
     return ring
 
 
@@ -77,15 +79,15 @@ def changed(ring, rng):
     newcomer = member(len(ring.members), region=rng.choice(regions), since=ring.epoch + 1)
     lost, action = rng.choice(staying), rng.choice(["join", "region", "switch", "count", "leave", "replace", "recover"])
     if action in {"switch", "count"}:
-        return ring.with_consistency([0] if action == "switch" else [], db0_shards=2 ** rng.randrange(7))
+        return next_ring.with_consistency(ring, [0] if action == "switch" else [], db0_shards=2 ** rng.randrange(7))
     if action == "region" and len(regions) > 1 and rng.random() < 0.5:
-        return ring.with_weights(dict.fromkeys(ring.members_in(rng.choice(regions)), 0))
+        return next_ring.with_weights(ring, dict.fromkeys(ring.members_in(rng.choice(regions)), 0))
     if action == "region" and len(regions) < 4:
         newcomer = msgspec.structs.replace(newcomer, region=f"r{ring.epoch}")
     if action in {"join", "region", "replace"} or len(staying) == 1:
-        ring = ring.with_members([*ring.members, newcomer])
-        return ring.with_weights({lost: 0}) if action == "replace" else ring
-    return ring.with_weights({lost: 0}) if action == "leave" else ring.without({lost})
+        ring = next_ring.with_members(ring, [*ring.members, newcomer])
+        return next_ring.with_weights(ring, {lost: 0}) if action == "replace" else ring
+    return next_ring.with_weights(ring, {lost: 0}) if action == "leave" else next_ring.without(ring, {lost})
 
 
 @pytest.mark.slow
@@ -100,9 +102,9 @@ def test_shards_stay_whole_and_even_through_any_changes(seed):
             ring = moving(ring, copies)
             holders = sorted(ring.voters)
             is_lost = len(holders) > 1 and rng.random() < 0.5
-            ring = checked(ring.without({rng.choice(holders)}) if is_lost else ring.unmoved())
+            ring = checked(next_ring.without(ring, {rng.choice(holders)}) if is_lost else next_ring.unmoved(ring))
             # After a cancelled change, an operator rebalances.
-            ring = ring.with_weights({})
+            ring = next_ring.with_weights(ring, {})
         ring = at_rest(ring, copies)
         if ring.shards:
             assert_even(ring, copies)
@@ -111,12 +113,12 @@ def test_shards_stay_whole_and_even_through_any_changes(seed):
 @pytest.mark.parametrize("shards", [1, 4, 16, 64])
 def test_the_replicas_of_a_shard_are_in_different_zones_and_on_different_machines(shards):
     zoned = founded([member(number, zones=3) for number in range(6)], shards=shards)
-    grown = at_rest(zoned.with_members([*zoned.members, member(6, zones=3)]))
+    grown = at_rest(next_ring.with_members(zoned, [*zoned.members, member(6, zones=3)]))
     for ring in (zoned, grown):
         assert all(len({ring.members[place].zone for place in each}) == 3 for each in shard_sets(ring))
     machines = {member(number).node: f"m{number // 2}" for number in range(7)}
     paired = founded([member(number) for number in range(6)], shards=shards, machines=machines)
-    grown = at_rest(paired.with_members([*paired.members, member(6)]), machines=machines)
+    grown = at_rest(next_ring.with_members(paired, [*paired.members, member(6)]), machines=machines)
     for ring in (paired, grown):
         assert all(len({machines[node] for node in ring.names(each)}) == 3 for each in shard_sets(ring))
 
@@ -127,9 +129,9 @@ def test_a_join_or_a_leave_copies_at_most_one_shard_more_than_it_has_to(shards, 
         return sum(len({*new} - {*old}) for old, new in zip(shard_sets(before), shard_sets(after), strict=True))
 
     ring = founded([member(number) for number in range(nodes)], shards=shards)
-    grown = at_rest(ring.with_members([*ring.members, member(nodes)]))
+    grown = at_rest(next_ring.with_members(ring, [*ring.members, member(nodes)]))
     assert 0 < copied(ring, grown) <= sum(nodes in each for each in shard_sets(grown)) + 1
-    shrunk = at_rest(ring.with_weights({ring.members[0].node: 0}))
+    shrunk = at_rest(next_ring.with_weights(ring, {ring.members[0].node: 0}))
     assert 0 < copied(ring, shrunk) <= sum(0 in each for each in shard_sets(ring)) + 1
 
 
@@ -137,9 +139,9 @@ def test_members_for_which_there_is_nothing_to_hold_are_not_joining_and_survive_
     ring = founded([member(number) for number in range(20)], shards=1, copies=1)
     founders = set(ring.places)
     assert ring.holders < ring.settled == founders
-    joined = ring.with_members([*ring.members, member(20, since=ring.epoch + 1)])
+    joined = next_ring.with_members(ring, [*ring.members, member(20, since=ring.epoch + 1)])
     assert joined.settled == founders
-    assert {each.node for each in joined.unmoved().members if each.weight} == founders
+    assert {each.node for each in next_ring.unmoved(joined).members if each.weight} == founders
     assert at_rest(joined, copies=1).settled == set(joined.places)
 
 

@@ -25,7 +25,8 @@ from respkv.node import turns
 from respkv.node.membership.addresses import encode_addresses
 from respkv.node.node import Node
 from respkv.node.start_state import StartState
-from respkv.placement.ring import Member, Ring, first_ring, unfounded_ring
+from respkv.placement.next_ring import first_ring, unfounded_ring
+from respkv.placement.ring import Member, Ring
 from respkv.resp.writer import bulks
 from respkv.storage import store_unloading
 from respkv.storage.hints import HintBook

@@ -12,7 +12,7 @@ from respkv.config.conf_file import configure
 from respkv.node import turns
 from respkv.node.membership.addresses import ADDRESSES_FILE, encode_addresses
 from respkv.node.startup import Startup
-from respkv.placement.ring import first_ring
+from respkv.placement.next_ring import first_ring
 from respkv.server.config_file import ConfigFile, read_files
 from respkv.server.start import lines_of_start
 from respkv.storage.small_files import COMPLETE_NAME

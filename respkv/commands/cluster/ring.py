@@ -23,6 +23,7 @@ from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
 from respkv.errors import ClientError, Outcome, OverloadedError, SyntaxProblemError
 from respkv.ids import NodeId
+from respkv.placement import next_ring
 from respkv.placement.machines import can_be_mended
 from respkv.placement.planning import copies_problem, next_counts, wanted_counts
 from respkv.placement.ring import ReplicaSet, Ring
@@ -78,7 +79,7 @@ def respkv_cancel(request: Request) -> Steps:
     ring = context.cluster.ring
     if not ring.stage and not ring.is_due:
         raise ClientError("no partitions are moving")
-    return context.ring_paxos.choose(ring.unmoved())
+    return context.ring_paxos.choose(next_ring.unmoved(ring))
 
 
 @command("RESPKV|FORGET id", flags=_ADMIN)
@@ -90,7 +91,9 @@ def respkv_forget(request: Request) -> Steps:
     def without(ring: Ring) -> Ring:
         if active := nodes & ring.active:
             raise ClientError(f"{min(active)[:8]} holds data, or is to get some: let it leave first, with RESPKV LEAVE")
-        return ring.with_members([member for member in ring.members if member.node not in nodes], is_due=False)
+        return next_ring.with_members(
+            ring, [member for member in ring.members if member.node not in nodes], is_due=False
+        )
 
     for node in sorted(nodes - context.cluster.ring.active):
         if is_cleaning_up(context, node):
@@ -129,8 +132,8 @@ def respkv_recover(request: Request) -> Steps:
             f"{', '.join(away)} cannot be reached either: start it, or name it, too, if it is lost for ever"
         )
     if options:
-        return _show_plan(context, context.cluster.ring.without(lost), lost=lost)
-    return context.ring_paxos.change(lambda ring: ring.without(lost), lost=lost)
+        return _show_plan(context, next_ring.without(context.cluster.ring, lost), lost=lost)
+    return context.ring_paxos.change(lambda ring: next_ring.without(ring, lost), lost=lost)
 
 
 @command("RESPKV|FORMAT [format:integer]", flags=_ADMIN)
@@ -177,7 +180,7 @@ def _change(context: Context, weights: Mapping[NodeId, int], options: Sequence[b
         is_retreat = bool(weights) and not any(weights.values()) and not has_part
         if present.stage and not is_retreat:
             raise OverloadedError("partitions are moving already; wait, or use RESPKV CANCEL")
-        changed = present.with_weights(weights)
+        changed = next_ring.with_weights(present, weights)
         if not any(member.weight for member in changed.members):
             advice = ". If others were told to leave before, RESPKV CANCEL lets them stay"
             raise ClientError("no node would be left", outcome=Outcome.NOTHING_CHANGED, tail=advice)
@@ -218,7 +221,7 @@ def _mend(context: Context, present: Ring, wanted: Ring) -> Steps:
     counts = next_counts(present, context.settings.replication_factor)
     machines = machines_of(context.membership, present.places)
     sets = yield from next_sets(wanted, counts, context.turn, machines, mends=True)
-    return (yield from context.ring_paxos.choose(present.moving_to(sets)))
+    return (yield from context.ring_paxos.choose(next_ring.moving_to(present, sets)))
 
 
 def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = frozenset(), mends: bool = False) -> Steps:

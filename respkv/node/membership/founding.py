@@ -29,8 +29,9 @@ from respkv.config.shared_config import SharedConfig, for_format, limited_to_dat
 from respkv.databases import SHARDS_DEFAULT
 from respkv.errors import ClientError, RespkvError
 from respkv.ids import NodeId
+from respkv.placement import next_ring
 from respkv.placement.planning import copies_problem
-from respkv.placement.ring import DEFAULT_REGION, NO_MACHINES, Machines, Member, first_ring
+from respkv.placement.ring import DEFAULT_REGION, NO_MACHINES, Machines, Member
 
 HEARD_S = 10.0
 """How long a node founds no cluster after it has heard of one."""
@@ -173,7 +174,7 @@ class Founding:
         number = max(min([self.newest_format, *other_formats]), formats.BASE)
         if not formats.REGIONS.is_in(number):
             members = [Member(member.node, member.zone) for member in members]
-        ring = first_ring(
+        ring = next_ring.first_ring(
             members,
             ring_size=cluster.ring.size,
             replica_count=cluster.settings.replication_factor,
@@ -185,7 +186,7 @@ class Founding:
             has_shards = ring.is_spread and formats.SHARDS.is_in(number)
             switched = [each for each in cluster.settings.linearizable() if each or has_shards or not ring.is_spread]
             shards = min(cluster.settings.db0_shards, ring.size) if has_shards else 0
-            chosen = ring.with_consistency(switched, db0_shards=shards, machines=machines)
+            chosen = next_ring.with_consistency(ring, switched, db0_shards=shards, machines=machines)
             ring = msgspec.structs.replace(chosen, epoch=ring.epoch)
         config, warning = for_format(self._config, ring.format)
         if warning and cluster.first_ring is None:

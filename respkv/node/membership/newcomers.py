@@ -18,6 +18,7 @@ import msgspec
 from respkv.cluster.ring_paxos import RingPaxos
 from respkv.cluster.state import ClusterState
 from respkv.coordinator.operations import Operations
+from respkv.placement import next_ring
 from respkv.placement.ring import DEFAULT_REGION, Member, Ring
 from respkv.resp.writer import OK
 from respkv.transport.steps import Pause, Steps, Until
@@ -78,7 +79,7 @@ class Newcomers:
                 for member in able
                 if member.node not in ring.places
             ]
-            return ring.with_members([*ring.members, *added], is_due=bool(added))
+            return next_ring.with_members(ring, [*ring.members, *added], is_due=bool(added))
 
         if waiting:
             yield from self._ring_paxos.change(grown)

@@ -33,6 +33,7 @@ from respkv.cluster.gossip import Membership
 from respkv.cluster.published import CLEANUP, DISK, MOVES, REFUSES, RING_EPOCH, machines_of
 from respkv.cluster.ring_paxos import CopiedVotersError, RingPaxos
 from respkv.ids import NodeId
+from respkv.placement import next_ring
 from respkv.placement.moves import Move, regional_moves
 from respkv.placement.planning import copies_problem, has_wanted_counts, next_counts, plan_sets
 from respkv.placement.ring import BOTH, COPY, NO_MACHINES, Machines, Member, ReplicaSet, Ring
@@ -132,9 +133,9 @@ class RingChanges:
             return self._ring_paxos.choose(displaced)
         if ring.stage:
             stage = self._next_stage(ring)
-            return None if stage is None else self._ring_paxos.choose(ring.at_stage(stage))
+            return None if stage is None else self._ring_paxos.choose(next_ring.at_stage(ring, stage))
         if elsewhere := self._in_other_zones(ring):
-            return self._ring_paxos.choose(ring.with_members(elsewhere, is_due=False))
+            return self._ring_paxos.choose(next_ring.with_members(ring, elsewhere, is_due=False))
         if self._local.turn.now - self._since < GATHER_S:
             return None
         if problem := copies_problem(ring.members, self._local.cluster.settings.replication_factor):
@@ -166,10 +167,10 @@ class RingChanges:
                 "notice", f"{other[:8]} takes the place of {node[:8]}, which is away and had the same address. {advice}"
             )
         if leaving:
-            return ring.with_weights(dict.fromkeys(leaving, 0))
+            return next_ring.with_weights(ring, dict.fromkeys(leaving, 0))
         gone = displaced.keys() - ring.active
         return (
-            ring.with_members([member for member in ring.members if member.node not in gone], is_due=False)
+            next_ring.with_members(ring, [member for member in ring.members if member.node not in gone], is_due=False)
             if gone
             else None
         )
@@ -202,7 +203,7 @@ class RingChanges:
         machines = machines_of(self._local.membership, ring.places)
         sets = yield from next_sets(ring, counts, self._local.turn, machines)
         yield Rest(self._local.turn.now)
-        following = ring.moving_to(sets)
+        following = next_ring.moving_to(ring, sets)
         yield Rest(self._local.turn.now)
         return (yield from self._ring_paxos.choose(following))
 
@@ -226,7 +227,7 @@ class RingChanges:
 
     def _name(self, disks: Mapping[NodeId, str], ring: Ring) -> Steps:
         """Propose a ring with the new directory ids of these nodes."""
-        named = ring.with_members(ring.with_disks(disks).members, is_due=False)
+        named = next_ring.with_members(ring, next_ring.with_disks(ring, disks).members, is_due=False)
         try:
             return (yield from self._ring_paxos.choose(named))
         except CopiedVotersError as error:

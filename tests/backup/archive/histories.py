@@ -18,7 +18,8 @@ from respkv.backup.archive.times import Notes
 from respkv.config import shared_config
 from respkv.config.settings import Settings
 from respkv.moments.notes import Clocks, NodeState
-from respkv.placement.ring import Member, first_ring
+from respkv.placement.next_ring import first_ring
+from respkv.placement.ring import Member
 from respkv.versions.clock import LOGIC_BITS
 
 START_MS = 1_800_000_000_000

@@ -18,7 +18,8 @@ from respkv.config import shared_config
 from respkv.config.settings import Settings
 from respkv.errors import RefusedError
 from respkv.moments.notes import NodeState, clock_note, state_note
-from respkv.placement.ring import Member, first_ring
+from respkv.placement.next_ring import first_ring
+from respkv.placement.ring import Member
 from respkv.storage.disk.log import CommitLog
 from respkv.storage.disk.log_recovery import LogRecovery
 from respkv.storage.disk.tables import Tables

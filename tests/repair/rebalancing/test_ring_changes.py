@@ -10,6 +10,7 @@ from respkv.cluster.published import DISK
 from respkv.cluster.ring_paxos import Votes
 from respkv.node.membership import newcomers
 from respkv.node.node import Node
+from respkv.placement import next_ring
 from respkv.placement.ring import COPY
 from respkv.repair.rebuilding.downtime import LOST_S
 from respkv.versions.records import ABSENT, string
@@ -302,7 +303,7 @@ def test_two_nodes_go_on_after_three_were_lost() -> None:
     world.run(8.0)
     client, left = world.connect(0), [world.nodes[0], world.nodes[3]]
     # The lost nodes were about to choose this ring.
-    votes, ring = left[1].ring_paxos.votes, left[1].cluster.ring.with_members(left[1].cluster.ring.members)
+    votes, ring = left[1].ring_paxos.votes, next_ring.with_members(left[1].cluster.ring, left[1].cluster.ring.members)
     left[1].ring_paxos.votes = Votes(
         votes.disk, epoch=ring.epoch, promised=(1, "ab"), accepted=(1, "ab"), ring=ring.encoded
     )

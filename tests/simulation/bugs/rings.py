@@ -18,6 +18,7 @@ from respkv.coordinator import replica
 from respkv.node.membership import founding, topology
 from respkv.node.membership.topology import Topology
 from respkv.node.peers import frame_handlers
+from respkv.placement import next_ring
 from respkv.placement.ring import Placement, Ring
 from respkv.repair.anti_entropy.schedule import AntiEntropy
 from respkv.repair.reaping.reaper import Reaper
@@ -201,21 +202,21 @@ def both_of_two_vote() -> list[Patch]:
 @bug("copied directory votes")
 def copied_directory_votes() -> list[Patch]:
     """The ring does not name the directories of its voters."""
-    return [(Ring, "with_disks", lambda self, disks: self)]
+    return [(next_ring, "with_disks", lambda ring, disks: ring)]
 
 
 @bug("lost nodes forgotten at once")
 def lost_nodes_forgotten_at_once() -> list[Patch]:
     """A recovery removes the lost nodes from the list of members."""
-    without = Ring.without
+    without = next_ring.without
 
-    def forgetting(self: Ring, lost: Any) -> Ring:
-        ring = without(self, lost)
+    def forgetting(former: Ring, lost: Any) -> Ring:
+        ring = without(former, lost)
         return msgspec.structs.replace(
-            ring.with_members([each for each in ring.members if each.node not in lost]), epoch=ring.epoch
+            next_ring.with_members(ring, [each for each in ring.members if each.node not in lost]), epoch=ring.epoch
         )
 
-    return [(Ring, "without", forgetting)]
+    return [(next_ring, "without", forgetting)]
 
 
 @bug("lost nodes waited for")
