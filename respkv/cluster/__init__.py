@@ -5,7 +5,6 @@
 `upgrades`    switches the cluster to a newer format once all members can read it
 `rejoining`   whether a node that was removed from the ring may join again with its data
 `adoption`    gives copied or restored directories a new cluster id
-`saved_file`  a small file that is replaced as a whole, and who waits for it
 `live_nodes`  which nodes can take requests now, and which of them lack data
 `advice`      what operators are told about nodes that cannot be reached
 `published`   the values that each node publishes by gossip

@@ -160,9 +160,9 @@ class Peers:
 class Texts:
     """The texts that this node knows, by SHA1. It saves them in a file, and exchanges them with other nodes."""
 
-    def __init__(self, *, turn: Turn, save: Callable[[str, bytes], None], peers: Peers) -> None:
-        """`save` writes a small file."""
-        self._turn, self._save, self._peers = turn, save, peers
+    def __init__(self, *, turn: Turn, peers: Peers, is_copy: bool = False) -> None:
+        """A copy never writes the file."""
+        self._turn, self._peers, self._is_copy = turn, peers, is_copy
         self._recent: dict[bytes, _Text] = {}
         self._recent_bytes = 0
         self._older: dict[bytes, _Text] = {}
@@ -177,7 +177,7 @@ class Texts:
     def copy(self) -> Texts:
         """Return the same texts for another interpreter. They are neither saved nor exchanged."""
         nobody = Peers(near=list, far=list, send=self._peers.send)
-        copied = Texts(turn=self._turn, save=lambda _name, _data: None, peers=nobody)
+        copied = Texts(turn=self._turn, peers=nobody, is_copy=True)
         copied._recent = {sha1: _Text(text.source) for sha1, text in (self._older | self._recent).items()}
         copied.libraries = self.libraries
         return copied
@@ -333,7 +333,9 @@ class Texts:
         if not self._is_saved:
             self._is_saved = True
             self._save_at = self._turn.now + SAVE_INTERVAL_S
-            self._save(SCRIPTS_FILE, _SOURCES.encode([text.source for text in (self._older | self._recent).values()]))
+            if not self._is_copy:
+                sources = [text.source for text in (self._older | self._recent).values()]
+                self._turn.save(SCRIPTS_FILE, _SOURCES.encode(sources))
 
     def next_due(self) -> float:
         """Return when `tick` has to be called."""

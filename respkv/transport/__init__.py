@@ -1,6 +1,7 @@
 """The protocol between nodes. Pure: bytes in, bytes out.
 
-`turn`           collects what the parts of a node send and log during one turn.
+`turn`           collects what the parts of a node send, log and save during one turn.
+`saved_file`     runs actions once the content of a small file is on the disk.
 `frames`         packs the messages of a turn into one frame for each peer, and unpacks frames.
 `packets`        cuts frames into packets, so that heartbeats can pass between the pieces of a large value.
 `bounds`         limits the length of all of these.

@@ -1,4 +1,4 @@
-"""What all parts of a node share during a turn: the time, and what they want to send and log. Pure."""
+"""What all parts of a node share during a turn: the time, and what they want to send, log and save. Pure."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from respkv.config.settings import Settings
 from respkv.ids import NodeId
 from respkv.transport import bounds
 from respkv.transport.frames import pack_message
+from respkv.transport.saved_file import SavedFile
 
 SEQUENCE_MODULUS: Final = 1 << 32
 
@@ -18,6 +19,7 @@ class Turn:
     """The current turn. Every turn uses the same object."""
 
     __slots__ = (
+        "_saved_files",
         "backlog",
         "events",
         "frame_bytes_max",
@@ -31,6 +33,7 @@ class Turn:
         "number",
         "queued",
         "record_bytes_max",
+        "saves",
         "sequence",
         "sync_each_turn",
         "urgent",
@@ -58,6 +61,9 @@ class Turn:
         it."""
         self.events: list[tuple[str, str]] = []
         """(level, text) for the log file."""
+        self.saves: list[tuple[str, bytes]] = []
+        """(name, content) of the small files that this turn writes."""
+        self._saved_files: dict[str, SavedFile] = {}
         self.hides_user_data = False
         """`hide-user-data-from-log`: events must not quote keys or values."""
         self.sequence = 0
@@ -127,6 +133,21 @@ class Turn:
         return size <= bounds.LONG_BYTES or (
             size < self.frame_bytes_max - bounds.LONG_BYTES and self.make_room(peer, size)
         )
+
+    def save(self, name: str, content: bytes) -> None:
+        """Replace a small file in the node's directory, atomically, after this turn. Saves end in their order."""
+        self.saves.append((name, content))
+
+    def saved_file(self, name: str) -> SavedFile:
+        """Return a small file whose saves can be waited for. Write it only through the result, never with `save`."""
+        if name not in self._saved_files:
+            self._saved_files[name] = SavedFile(name, self.save)
+        return self._saved_files[name]
+
+    def on_saved(self, name: str) -> None:
+        """Run what has waited for the oldest unfinished save of a small file."""
+        if name in self._saved_files:
+            self._saved_files[name].saved()
 
     def when_logged(self, action: Callable[[], None]) -> None:
         """Run an action when this turn's records are in the log, or durable with `appendfsync always`."""

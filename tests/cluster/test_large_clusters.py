@@ -46,7 +46,6 @@ class RingWorld(World):
             clock=HybridClock(),
             ring=self.ring,
             config=founding_config(settings, {}),
-            save=lambda *_: None,
             live_peers=lambda: [address.node for address in self.addresses],
             on_change=lambda: process.machine.publish("ring_epoch", cluster.ring.epoch),
             on_removed=lambda: None,

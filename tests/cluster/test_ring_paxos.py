@@ -38,7 +38,6 @@ class Voter:
             clock=HybridClock(),
             ring=RING,
             config=founding_config(Settings(), {}),
-            save=self._save,
             live_peers=list,
             on_change=lambda: None,
             on_removed=lambda: None,
@@ -47,16 +46,19 @@ class Voter:
         self.ring_paxos = RingPaxos(self.cluster, rng=random.Random(f"{me} {life}"))
         self.ring_paxos.restore(votes)
 
-    def _save(self, name: str, content: bytes) -> None:
-        if name == self.cluster.votes_file.name:
-            self.votes = content
+    def _finish_saves(self) -> None:
+        turn = self.cluster.turn
+        while turn.saves:
+            name, content = turn.saves.pop(0)
+            if name == self.cluster.votes_file.name:
+                self.votes = content
+            turn.on_saved(name)
 
     def answer(self, proposal: bytes) -> bytes:
         answers: list[bytes] = []
         (handler,) = self.ring_paxos.rpc_handlers()
         handler.serve(RpcRequest(A, "ring-vote", proposal, answers.append, came_at=0.0), handler.decode(proposal))
-        while not self.cluster.votes_file.is_saved:
-            self.cluster.votes_file.saved()
+        self._finish_saves()
         return answers[0]
 
     def propose(

@@ -164,13 +164,13 @@ def test_a_restarted_node_keeps_the_addresses_of_members_that_it_has_not_met_aga
     If all nodes of `cluster-nodes` were dead, it found nobody after the next restart.
     """
     world = World(4)
-    node, saved = world.nodes[0], dict[str, bytes]()
-    node.addresses._save_file = saved.__setitem__
+    node = world.nodes[0]
     node.addresses._saved = b"127.0.0.1,7004,17004"
     zones = {each.me: "" for each in world.nodes}
     node.membership.use_members({each: "" for each in zones if each != world.nodes[3].me}, world.now)
     node.membership.use_members(zones, world.now)
     node.addresses.save()
+    saved = dict(node.cluster.turn.saves)
     assert [each.port for each in decode_addresses(saved[ADDRESSES_FILE])] == [ME.port, 7002, 7003, 7004]
 
 

@@ -37,5 +37,5 @@ def _note(context: Context, saved: Mapping[str, bytes | None]) -> None:
     lines = context.conf_lines
     lines.values = {line: value for line, value in {**lines.values, **saved}.items() if value is not None}
     context.last_start.note_save(lines, saved, context.cluster.config, context.turn.wall_ms)
-    context.save_file(LAST_START_FILE, context.last_start.encode())
+    context.turn.save(LAST_START_FILE, context.last_start.encode())
     context.follow_files()

@@ -92,7 +92,7 @@ class Polling:
         context = self._context
         if not context.conf_lines.is_recorded:
             context.conf_lines.is_recorded = True
-            context.save_file(LAST_START_FILE, context.last_start.encode())
+            context.turn.save(LAST_START_FILE, context.last_start.encode())
 
     def _compare(self) -> None:
         """Find the undecided lines, and follow what the members have agreed on."""
@@ -108,7 +108,7 @@ class Polling:
             stamps = {line: stamp for line in sorted(agreed) if (stamp := baseline.stamp_of(config, line))}
             if context.conf_lines.is_recorded and not stamps.items() <= last.agreed.items():
                 last.agreed |= stamps
-                context.save_file(LAST_START_FILE, last.encode())
+                context.turn.save(LAST_START_FILE, last.encode())
         disputed = [
             line for line in context.conf_lines.disputed if line in self._undecided and not self._is_in_force(line)
         ]

@@ -73,7 +73,6 @@ class DeadKeys:
         statistics: NodeStatistics,
         unrest: Callable[[], str],
         freeze_soon: Callable[[], None],
-        save_file: Callable[[str, bytes], None],
     ) -> None:
         """`unrest` returns why nothing can be reaped at present, or an empty string."""
         self._local = local
@@ -83,7 +82,6 @@ class DeadKeys:
         self._statistics = statistics
         self._unrest = unrest
         self._freeze_soon = freeze_soon
-        self._save_file = save_file
         self._hints = DeadHints(local)
         self._look_at = 0.0
         self._calm_at = local.turn.now
@@ -234,7 +232,7 @@ class DeadKeys:
             text = "dead keys cannot be reaped and exceed max-dead-keys-size, so they move from memory to the disk"
             local.turn.events.append(("notice", text))
             store.residency.begin_unloading_dead()
-        self._save_file(DEAD_KEYS_FILE, b"%d" % store.key_counts.overdue.before_ms)
+        self._local.turn.save(DEAD_KEYS_FILE, b"%d" % store.key_counts.overdue.before_ms)
         while not store_unloading.prepare_unloading(store):
             yield Pause(local.turn.now + PAUSE_S)
         for _ in range(store.layout.count):
@@ -264,7 +262,7 @@ class DeadKeys:
         local, store = self._local, self._store
         if self._settings.maxmemory or (yield from reload(local, self._statistics)) == OK:
             store.residency.end_unloading_dead(self._settings.maxmemory)
-            self._save_file(DEAD_KEYS_FILE, b"")
+            self._local.turn.save(DEAD_KEYS_FILE, b"")
             for partition in range(store.layout.count):
                 if store_unloading.forget_absent(store, partition):
                     yield from local.background.step()

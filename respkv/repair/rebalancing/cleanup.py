@@ -64,9 +64,7 @@ LACKING: Final = RpcMethod("lacking", argument=packed(Listing), answer=packed(li
 class Cleanup:
     """Finds the copies of partitions that this node no longer holds, hands them over and deletes them."""
 
-    def __init__(
-        self, local: LocalNode, *, freeze_soon: Callable[[], None], save_file: Callable[[str, bytes], None]
-    ) -> None:
+    def __init__(self, local: LocalNode, *, freeze_soon: Callable[[], None]) -> None:
         self._local = local
         self._freeze_soon = freeze_soon
         self._look_at = 0.0
@@ -81,7 +79,7 @@ class Cleanup:
         """The partitions in which the current run has kept a record that is too long for a frame. They are retried."""
         self._unclear: list[int] = []
         """The partitions that the current run has to clear."""
-        self.size = CleanupSize(turn=local.turn, save_file=save_file)
+        self.size = CleanupSize(turn=local.turn)
         self._publish_at = 0.0
         self._frozen_total = 0
         """How many rows had been deleted straight from the tables at the last request for a freeze."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Final
 
@@ -89,10 +89,9 @@ class _Saved(msgspec.Struct):
 class FinishedPartitions:
     """The partitions that one move or rebuild has finished, and the file that keeps them through a restart."""
 
-    def __init__(self, name: str, *, turn: Turn, save_file: Callable[[str, bytes], None]) -> None:
+    def __init__(self, name: str, *, turn: Turn) -> None:
         self.name = name
         self._turn = turn
-        self._save_file = save_file
         self._saved = _Saved("", {})
         """What the file holds, or will hold once the log is durable."""
         self._has_file = False
@@ -125,22 +124,21 @@ class FinishedPartitions:
     def _save(self, saved: _Saved) -> None:
         if saved.copy == self._saved.copy and saved.finished.keys() <= self._saved.finished.keys():
             self._has_file = True
-            self._save_file(self.name, msgspec.json.encode(saved))
+            self._turn.save(self.name, msgspec.json.encode(saved))
 
     def clear(self) -> None:
         """Forget the partitions, because the copy is over or their records may be lost."""
         self._saved = _Saved("", {})
         if self._has_file:
             self._has_file = False
-            self._save_file(self.name, b"")
+            self._turn.save(self.name, b"")
 
 
 class CleanupSize:
     """How many keys a cleanup had to delete, and the small file that keeps this number through a restart."""
 
-    def __init__(self, *, turn: Turn, save_file: Callable[[str, bytes], None]) -> None:
+    def __init__(self, *, turn: Turn) -> None:
         self._turn = turn
-        self._save_file = save_file
         self.total = 0
         """The most keys that were left over at one time, since the last cleanup ended."""
         self._saved = (-1, 0)
@@ -162,11 +160,11 @@ class CleanupSize:
             self._save_at = min(self._save_at, now + SAVE_INTERVAL_S)
             if now >= self._save_at:
                 self._saved, self._has_file, self._save_at = (epoch, self.total), True, math.inf
-                self._save_file(CLEANUP_FILE, msgspec.json.encode(self._saved))
+                self._turn.save(CLEANUP_FILE, msgspec.json.encode(self._saved))
 
     def clear(self) -> None:
         """Note that the cleanup has ended."""
         self.total, self._saved, self._save_at = 0, (-1, 0), math.inf
         if self._has_file:
             self._has_file = False
-            self._save_file(CLEANUP_FILE, b"")
+            self._turn.save(CLEANUP_FILE, b"")

@@ -45,7 +45,6 @@ class Moving:
         *,
         has_compared_far: Callable[[Collection[str], int], bool],
         set_aside: Callable[[], int],
-        save_file: Callable[[str, bytes], None],
     ) -> None:
         """`has_compared_far` is `has_compared` of `regions.comparisons`. `set_aside` returns `Rebuild.set_aside`."""
         self._set_aside = set_aside
@@ -63,7 +62,7 @@ class Moving:
         self._moves: frozenset[Move] = frozenset()
         self._began_s = 0
         """When the present transfer began, in unix seconds."""
-        self.finished = FinishedPartitions(MOVED_FILE, turn=local.turn, save_file=save_file)
+        self.finished = FinishedPartitions(MOVED_FILE, turn=local.turn)
         """The partitions copied so far in this move. They are kept across epochs, because each node that joins
         meanwhile makes a new ring."""
 

@@ -17,7 +17,6 @@ Rule 5: after `min-downtime`, a member is marked as soon as `early_marks` finds 
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -71,13 +70,10 @@ MARK: Final = RpcMethod("mark", argument=RAW, answer=Codec(encode=bytes, decode=
 class Downtime:
     """Counts how long members are down, and marks them for a rebuild."""
 
-    def __init__(
-        self, local: LocalNode, *, rebuild: Rebuild, early_marks: EarlyMarks, save_file: Callable[[str, bytes], None]
-    ) -> None:
+    def __init__(self, local: LocalNode, *, rebuild: Rebuild, early_marks: EarlyMarks) -> None:
         self._early_marks = early_marks
         self._local = local
         self._rebuild = rebuild
-        self._save_file = save_file
         self._away_s: dict[NodeId, float] = {}
         self._looked_at = self._local.turn.now
         self._save_at = 0.0
@@ -114,7 +110,7 @@ class Downtime:
             self._count(away, step_s)
         if now >= self._save_at:
             self._save_at = now + SAVE_S
-            self._save_file(SEEN_FILE, _encode(LastContacts(self._local.turn.wall_ms, self._away_s)))
+            self._local.turn.save(SEEN_FILE, _encode(LastContacts(self._local.turn.wall_ms, self._away_s)))
         if has_majority and min(usable) == self._local.me and not self._is_marking:
             self._mark_next()
 

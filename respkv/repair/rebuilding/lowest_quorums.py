@@ -22,7 +22,6 @@ import msgspec
 
 from respkv.background.local_node import LocalNode
 from respkv.cluster import published
-from respkv.cluster.saved_file import SavedFile
 from respkv.config.shared_config import mark_of, quorums_among
 from respkv.databases import DATABASES
 from respkv.errors import PeerProtocolError
@@ -66,13 +65,12 @@ class LowestQuorums:
         anti_entropy: AntiEntropy,
         *,
         chosen: Callable[[], Iterable[int]],
-        save_file: Callable[[str, bytes], None],
     ) -> None:
         """`chosen` returns the W of each open connection that has chosen one."""
         self._local = local
         self._anti_entropy = anti_entropy
         self._chosen = chosen
-        self.file = SavedFile(LOWEST_QUORUMS_FILE, save_file)
+        self.file = local.turn.saved_file(LOWEST_QUORUMS_FILE)
         self._look_at = 0.0
         self._configured = 0
         """The lowest W of any database, or 0 while this node belongs to no cluster."""

@@ -64,7 +64,6 @@ class Rebuild:
         on_complete: Callable[[], None],
         restart: Callable[[], None],
         lone_writes: LoneWrites,
-        save_file: Callable[[str, bytes], None],
     ) -> None:
         """Start with a node that has all its data.
 
@@ -75,7 +74,6 @@ class Rebuild:
         self._on_complete = on_complete
         self._restart = restart
         self._lone_writes = lone_writes
-        self._save_file = save_file
         self._is_copy = False
         """Whether the directory is a copy that may lack Paxos promises and proposals. If so, this node is rebuilt as
         soon as it shares a linearizable database with other replicas (rule 6)."""
@@ -85,7 +83,7 @@ class Rebuild:
         self._awaited: set[NodeId] = set()
         """The down replicas that an outdated node waits for, and that it has already named in the log."""
         self._transfer: PartitionTransfer | None = None
-        self.finished = FinishedPartitions(REBUILT_FILE, turn=local.turn, save_file=save_file)
+        self.finished = FinishedPartitions(REBUILT_FILE, turn=local.turn)
         self._epoch = 0
         """The epoch of the ring for which `_transfer` copies."""
         self._is_restarting = self._is_finishing = False
@@ -152,7 +150,7 @@ class Rebuild:
             local.turn.events.append(("warning", text))
             return
         self._is_copy = self._is_outdated = True
-        self._save_file(COPIED_NAME, OUTDATED_COPY)
+        self._local.turn.save(COPIED_NAME, OUTDATED_COPY)
         local.membership.publish(published.OUTDATED, 1)
         self.begin(reason, is_damaged=True)
 
@@ -178,7 +176,7 @@ class Rebuild:
 
     def _trust_copy(self) -> None:
         self._is_copy = False
-        self._save_file(COPIED_NAME, b"")
+        self._local.turn.save(COPIED_NAME, b"")
 
     def tick(self) -> None:
         now, mark = self._local.turn.now, self._mark()
@@ -401,7 +399,7 @@ class Rebuild:
             self._trust_copy()
         if self._local.membership.application_value(self._local.me, published.OUTDATED):
             self._local.membership.publish(published.OUTDATED, 0)
-            self._save_file(COPIED_NAME, COPY if self._is_copy else b"")
+            self._local.turn.save(COPIED_NAME, COPY if self._is_copy else b"")
         assert self.needed  # Rule 1: this node has not counted during the copy.
         self.needed = self.is_damaged = False
         self.finished.clear()

@@ -10,7 +10,7 @@ class SavedFile:
     """One small file. Its saves end in the order in which they began."""
 
     def __init__(self, name: str, save: Callable[[str, bytes], None]) -> None:
-        """`save` begins to write a file. Call `saved` when that has ended."""
+        """Only `Turn.saved_file` creates these, because the turn calls `saved` whenever a save has ended."""
         self.name = name
         self._save = save
         self._begun = self._ended = 0
