@@ -155,6 +155,17 @@ def test_values_behind_a_gap_are_requested_again() -> None:
     assert reply.requests == [(short(PEER), 0)]
 
 
+def test_far_gossip_that_a_network_partition_has_delayed_makes_no_clock_look_wrong() -> None:
+    clocks, far = PeerClocks(), [PEER, OTHER]
+    # Both were sent 20 s ago. Newer messages follow when the links have caught up.
+    for node in far:
+        clocks.observe(node, wall_ms=EPOCH_MS, now=20.0)
+    assert clocks.skew_ms(far, wall_ms=EPOCH_MS + 20_000, now=20.0, far=far) is None
+    for node in far:
+        clocks.observe(node, wall_ms=EPOCH_MS + 21_000, now=21.0)
+    assert clocks.skew_ms(far, wall_ms=EPOCH_MS + 21_000, now=21.0, far=far) == 0
+
+
 def test_messages_that_waited_make_no_clock_look_slow() -> None:
     clocks = PeerClocks()
     for node in (PEER, OTHER):

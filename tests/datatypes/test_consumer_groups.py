@@ -231,3 +231,21 @@ def test_late_entries_that_were_deleted_do_not_use_up_the_count() -> None:
     history.change(0, act)
     history.read(0, count=1)
     assert history.delivered == {ids[2]: 1}
+
+
+def test_a_late_entry_is_delivered_although_a_leader_without_it_has_removed_its_mark() -> None:
+    regions = Regions()
+    regions.add(2)
+    regions.stamp += 100
+    regions.add(0)
+    regions.read(0)
+    regions.receive(0)
+    assert Group(regions.stream(0), b"g").has_new()
+    regions.send(0)
+    # The second leader gets everything but the late entry, which is the first delta in its inbox.
+    while len(regions.inboxes[1]) > 1:
+        regions.receive(1, 1)
+    regions.read(1)
+    regions.receive_all()
+    regions.read(0)
+    assert regions.delivered == dict.fromkeys(regions.added, 1)

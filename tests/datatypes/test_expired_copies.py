@@ -206,3 +206,13 @@ def test_what_is_written_after_all_expiries_is_kept() -> None:
         assert len(set(map(identity, cut.copies))) == 1, f"seed {seed}: the replicas do not become equal"
         assert is_visible(cut.copies[0], cut.now_ms), f"seed {seed}"
         assert added <= members(cut.copies[0]), f"seed {seed}"
+
+
+def test_a_comparison_brings_back_a_dropped_string_whose_expiry_was_cancelled() -> None:
+    written = string(b"100", stamp=1000 << 16, actor=ACTORS[1], expire_at_ms=2000)
+    dropped, other = without_expired_value(written, 2000), open_record(written)
+    other.part(STRING, version(1100)).add(b"", b"1", b"101")
+    other.set_expiry(version(1200), FOREVER)
+    repaired = open_record(reduce(merge, repairs(dropped, source=other.pack()), dropped))
+    repaired.raise_floor(other.context.floor)
+    assert repaired.pack() == other.pack()

@@ -12,12 +12,10 @@ from respkv.datatypes.collection import merge, open_record
 from respkv.datatypes.validity import is_well_formed
 from respkv.versions import records
 from respkv.versions.records import HASH, NEVER, stamped
-from tests.datatypes.twins import KINDS, Twins, actor, counted, numbers, removal
+from tests.datatypes.twins import KINDS, Twins, actor, counted, increment, numbers, removal
 from tests.support.histories import contents
 
 SEEDS = 40
-FAILED_SEEDS = (152, 426)
-"""A DEL overrides a concurrent EXPIRE only if settling has kept the trace of an earlier PERSIST."""
 
 
 def settled(record: bytes) -> bytes:
@@ -76,7 +74,7 @@ class SettlingTwins(Twins):
 @KINDS
 def test_histories_with_and_without_settling_look_the_same(kind: int) -> None:
     settled_count = 0
-    for seed in [*range(SEEDS), *FAILED_SEEDS]:
+    for seed in range(SEEDS):
         twins = SettlingTwins(random.Random(seed), kind)
         try:
             twins.play()
@@ -114,3 +112,15 @@ def test_settling_keeps_an_expiry(*, is_last_change: bool) -> None:
     if not is_last_change:
         collection.part(HASH, stamped(50, actor(3))).put(b"name", b"1")
     assert open_record(settled(collection.pack())).expire_at_ms() == 1 << 41
+
+
+@KINDS
+def test_a_deletion_overrides_a_concurrent_expire_whether_or_not_an_earlier_persist_was_settled(kind: int) -> None:
+    collection = counted(kind, lives=2)
+    collection.set_expiry(stamped(40, actor(3)), records.FOREVER)
+    increment(collection, kind, stamped(45, actor(3)))
+    for before in (collection.pack(), settled(collection.pack())):
+        expiring, deleted = open_record(before), open_record(before)
+        expiring.set_expiry(stamped(50, actor(4)), 1 << 41)
+        deleted.clear(stamped(60, actor(9)))
+        assert open_record(merge(expiring.pack(), deleted.pack())).expire_at_ms() == records.FOREVER

@@ -77,3 +77,20 @@ def test_all_nodes_change_the_leader_at_once_when_its_disk_is_full_or_has_room_a
                 assert scene.ask(step % 3, "SELECT 2", "INCR n") == [b"OK", next(counts)]
         assert disputed_count <= 1
         assert (leaders == {first.me}) == (free_bytes > 1000)
+
+
+def test_a_command_is_answered_within_three_timeouts_if_the_next_leader_is_silent_too() -> None:
+    """The time that it has waited for the first leader counts."""
+    scene = Scene(nodes=3, directives={"request-timeout": "1000"})
+    first, second, last = scene.replicas("n", scene.process(0).region)
+    node, schedule = scene.node(last), scene.world.schedule
+    scene.process(first).stop(60.0)
+    scene.wait_until(lambda: node.coordinator.table.suspects, step_s=0.01)
+    client, sent_at = scene.send(last, "INCR n"), schedule.now
+    scene.wait_until(lambda: node.executor.leader_of(b"n") == scene.process(second).me, step_s=0.0002)
+    scene.process(second).stop(60.0)
+    assert client.waiting
+    assert schedule.now - sent_at > 1.5
+    scene.wait_until(lambda: not client.waiting, step_s=0.01)
+    assert str(client.replies[0]).startswith("TIMEOUT")
+    assert schedule.now - sent_at < 3.5

@@ -222,3 +222,34 @@ def test_a_large_set_that_has_expired_in_one_region_gets_all_elements_of_the_oth
     scene.wait_for_rest()
     assert scene.ask(0, "SCARD k") == scene.ask(1, "SCARD k") == [601]
     assert scene.differences() == []
+
+
+def test_a_region_gets_the_delta_that_it_has_ignored_for_an_expiry_that_was_cancelled():
+    """The network partition is so short that it causes no comparison itself."""
+    scene = Scene(regions="eu us", directives={"anti-entropy-interval": "0"})
+    scene.run(5)
+    scene.cut(*scene.around("us"))
+    assert scene.ask(1, "SADD k us", "PEXPIRE k 100") == [1, 1]
+    assert scene.ask(1, "PERSIST k") == [1]
+    scene.run(0.2)
+    assert scene.ask(0, "SADD k eu") == [1]
+    scene.mend(*scene.around("us"))
+    scene.run(5)
+    assert [scene.ask(index, "SMISMEMBER k eu us") for index in (0, 1)] == [[[1, 1]]] * 2
+
+
+def test_a_region_gets_back_the_element_that_it_has_discarded_with_its_expired_copy():
+    """The whole key that replaces the expired copy lacks an element that is still on its way to the sender."""
+    scene = Scene(regions="eu us ap", directives={"anti-entropy-interval": "0"})
+    scene.run(5)
+    delayed = [(2, 0), (1, 2)]
+    scene.cut(*delayed)
+    assert scene.ask(2, "SADD k ap") == [1]
+    scene.wait_until(lambda: scene.node(1).store.get(b"k"), step_s=0.005)
+    assert scene.ask(1, "PEXPIRE k 5") == [1]
+    scene.run(0.01)
+    assert scene.ask(0, "SADD k eu") == [1]
+    scene.wait_until(lambda: scene.ask(1, "SMEMBERS k") == [[b"eu"]], step_s=0.05, within_s=5)
+    scene.mend(*delayed)
+    scene.run(5)
+    assert [scene.ask(index, "SMISMEMBER k eu ap") for index in range(3)] == [[[1, 1]]] * 3

@@ -224,3 +224,30 @@ def test_wait_does_not_count_a_fallback_beside_its_owner():
     batch = next(iter(scene.node(0).coordinator.writes._in_flight.values()))
     scene.node(0).coordinator.writes.on_ack(scene.process(2).me, [batch.sequence])
     assert scene.ask(0, "WAIT 3 100") == [2]
+
+
+@pytest.mark.slow
+def test_wait_counts_the_copies_that_are_left_if_n_is_lowered_while_it_waits():
+    scene = Scene(regions="eu eu eu us us us", directives={"ring-size": "16"})
+    cut = [(0, index) for index in scene.indexes("us")]
+    scene.cut(*cut)
+    reader = scene.send(0, "SET k v", "WAIT 3 0")
+    scene.run(0.1)
+    assert scene.ask(1, "CONFIG SET replication-factor 1") == [b"OK"]
+    scene.wait_until(lambda: scene.node(0).coordinator.table.whole.regional("us").replica_count == 1)
+    assert reader.replies == [b"OK", None]
+    scene.mend(*cut)
+    scene.wait_until(lambda: not reader.waiting)
+    assert reader.replies == [b"OK", 1]
+
+
+def test_the_lag_keeps_its_age_when_the_hints_for_dead_keys_are_dropped():
+    scene = Scene(regions="eu us", directives={"max-dead-keys-size": "1"})
+    scene.cut(*scene.around("us"), breaks=True)
+    scene.run(5)
+    assert scene.ask(0, "SET k v PX 4000") == [b"OK"]
+    written_at, hints = scene.world.schedule.now, scene.node(0).hints
+    scene.wait_until(hints.count)
+    scene.wait_until(lambda: not hints.count())
+    scene.run(2)
+    assert lag(scene, 0, "us") == pytest.approx(scene.world.schedule.now - written_at, abs=0.6)

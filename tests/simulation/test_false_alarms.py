@@ -12,6 +12,7 @@ from respkv.simulation import promises, verdict
 from respkv.simulation.copies import check_surveys, comparable
 from respkv.simulation.elements import check_elements
 from respkv.simulation.faults import Faults
+from respkv.simulation.history import Request
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.world import World
 from respkv.versions import records
@@ -146,3 +147,12 @@ def test_the_checks_wait_for_new_comparisons_of_hash_trees_after_clocks_were_set
     before = [dict(times) for times in completed]
     assert verdict._wait_for_exchanges(scene.world) == ""
     assert all(times != former for times, former in zip(completed, before, strict=True))
+
+
+@pytest.mark.parametrize(("region", "invoked", "may_lose"), [("us", 4.0, True), ("us", 6.0, False), ("eu", 4.0, False)])
+def test_the_checks_allow_that_earlier_writes_die_with_the_only_machine_of_their_region(region, invoked, may_lose):
+    world = World(Scenario(seed=1, nodes=5, regions=("eu", "eu", "eu", "us", "us"), newcomers=1, replaced=3))
+    world.schedule.run_until(5.0)
+    world.processes[3].lose()
+    write = Request(0, 0, 0, 0, [b"SET", b"k", b"v"], invoked, region=region)
+    assert promises.may_be_lost(world, write) == may_lose

@@ -7,14 +7,9 @@ from respkv.simulation.linearizable_scenario import draw_linearizable
 from respkv.simulation.verdict import play
 from tests.simulation.scene import Scene
 
-FOUND = {
-    703629: "a collection left memory while the tables had it in sections",
-    705123: "a leave makes one node the only replica",
-}
-
 
 @pytest.mark.slow_cases
-@pytest.mark.parametrize("seed", [*range(1, 11), *FOUND])
+@pytest.mark.parametrize("seed", range(1, 11))
 def test_seed(seed):
     assert play(draw_linearizable(seed)).violations == [], f"python tools/simulate.py --linearizable --seed {seed} -v"
 

@@ -33,7 +33,7 @@ def test_a_machine_that_dies_is_replaced_and_forgotten():
 
 
 def test_the_time_for_coming_to_rest_begins_anew_after_an_aimed_crash():
-    """A new node that restarts waits for a dead node for another minute, as in the paged seed 100399."""
+    """A new node that restarts waits for a dead node for another minute."""
     world = World(draw_mixed(1))
     world.schedule.after(5.0, lambda: world.start_again(world.processes[0], after_s=1.0))
     assert world.wait_after_healing(lambda: "moving", 6.0) == "moving"

@@ -16,7 +16,8 @@ from respkv.simulation.scenario import Paging, Scenario
 from respkv.simulation.sections_at_rest import check_sections
 from respkv.simulation.small_steps import drawn_sizes
 from respkv.storage.freeze import UNITS_PARTITION, Row
-from respkv.versions.records import identity
+from respkv.storage.store_unloading import prepare_unloading, unload_keys
+from respkv.versions.records import SET, identity, pack_stamp
 from tests.simulation.scene import Scene, both_ways
 
 LONE = {"replication-factor": "1", "maxmemory": "1mb"}
@@ -116,6 +117,25 @@ def test_sections_that_an_undone_command_has_copied_can_leave_memory() -> None:
         assert store.elements.unstored_bytes > 0
         freeze(scene)
         assert store.elements.unstored_bytes == 0
+
+
+def test_a_collection_that_an_undone_command_has_left_undivided_stays_while_the_tables_have_its_sections() -> None:
+    with paged() as scene:
+        scene.ask(0, f"SADD k {words(20)}", f"SREM k {words(18)}")
+        freeze(scene)
+        store = scene.node(0).store
+        partition = store.partition(b"k")
+        collection = store.open(partition, b"k")
+        savepoint = collection.savepoint()
+        collection.part(SET, pack_stamp(1 << 60) + b"an actor").remove(b"e18")
+        collection.go_back(savepoint)
+        store.update(partition, b"k", collection)
+        assert not collection.is_divided()
+        assert prepare_unloading(store, store.layout.count)
+        assert unload_keys(store, partition, [b"k"], keep=()) == 0
+        freeze(scene)
+        assert unload_keys(store, partition, [b"k"], keep=()) == 1
+        assert scene.ask(0, "SMISMEMBER k e18 e19") == [[1, 1]]
 
 
 @pytest.mark.slow

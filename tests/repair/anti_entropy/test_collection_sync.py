@@ -29,7 +29,8 @@ from respkv.resp.writer import OK
 from respkv.storage.freeze import UNITS_PARTITION
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
-from respkv.transport.steps import Rpc, RpcRequest, Until
+from respkv.storage.store_unloading import prepare_unloading, unload_keys
+from respkv.transport.steps import Result, Rpc, RpcRequest, Until
 from respkv.transport.turn import Turn
 from respkv.versions import records
 from respkv.versions.records import HASH, LIST, pack_stamp
@@ -120,6 +121,11 @@ class Replica:
             if isinstance(step, Until):
                 while not (found := step.condition()):
                     yield None
+            elif isinstance(step, Result):
+                requests = self.local.load_queue.requests
+                while requests:
+                    token, cold = requests.pop(0)
+                    self.local.load_queue.loaded(token, self.tables.get_many(cold))
             elif isinstance(step, Rpc) and step.name == TAKE.name:
                 yield from other.syncing(self, gives=False)
                 found = {other.name: OK}
@@ -177,12 +183,11 @@ def sync_in_disorder(history: History) -> list[Replica]:
     return replicas
 
 
-@pytest.mark.slow_cases
-@pytest.mark.parametrize("seeds", [(83, 112, 125, 397, 806, 841, 1533), range(200)])
-def test_disorderly_syncs_lose_nothing_and_bring_nothing_back(seeds, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.slow
+def test_disorderly_syncs_lose_nothing_and_bring_nothing_back(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 4)
     monkeypatch.setattr(comparison, "ENTRIES_PER_DELTA", 3)
-    for seed in seeds:
+    for seed in range(200):
         history = History(random.Random(seed))
         history.play()
         whole = contents(reduce(merge, history.copies))
@@ -447,3 +452,36 @@ def test_old_elements_stay_if_only_one_replica_knows_that_the_expiry_was_removed
     second = Replica(collection.pack())
     assert first.sync_with(second)
     assert first.contents() == second.contents() == contents(collection.pack())
+
+
+def test_a_small_copy_that_leaves_memory_during_a_sync_is_loaded_before_it_takes_a_delta() -> None:
+    """Otherwise the delta is merged into nothing, and the elements in the tables are lost."""
+    mine, theirs = large(count=3).pack(), Collection(CausalContext())
+    theirs.part(HASH, pack_stamp(1 << 51) + b"an other").put(b"missed", b"value")
+    first, second = Replica(mine), Replica(theirs.pack())
+    store = first.store
+    for batch in store.freeze(()).batches():
+        first.tables.write(batch)
+    store.written_out()
+    store.residency.bound(1)
+    assert prepare_unloading(store, 16)
+    sync = first.syncing(second, gives=False)
+    # The two RPCs are BEGIN and DIVIDE. The copy is read between them, and changed after them.
+    list(islice(sync, 2))
+    assert unload_keys(store, store.partition(KEY), [KEY], keep=()) == 1
+    list(sync)
+    assert first.contents() == contents(merge(mine, theirs.pack()))
+
+
+def test_a_tombstone_removes_elements_from_a_copy_that_has_seen_all_writes_of_its_actor() -> None:
+    """Each known actor is up to date there, so the delta with the removal needs a further one."""
+    behind = Collection(CausalContext())
+    behind.part(HASH, pack_stamp(119) + b"an actor").put(b"older", b"value")
+    behind.part(HASH, pack_stamp(124) + b"an actor").put(b"later", b"value")
+    # The deltas of an earlier sync have told this, but that sync broke off before the floor was adopted.
+    behind.context.intervals[b"a delete"] = [0, 123]
+    deletion = records.tombstone(stamp=123, actor=b"a delete")
+    first, second = Replica(behind.pack()), Replica(deletion)
+    assert first.sync_with(second)
+    assert list(open_record(first.store.get_whole(KEY)).parts[HASH].cells) == [b"later"]
+    assert first.contents() == second.contents()

@@ -8,7 +8,7 @@ from respkv.datatypes.collection import open_record
 from respkv.datatypes.elements import sections
 from respkv.simulation.copies import held_record
 from respkv.transport import bounds
-from tests.simulation.scene import Scene
+from tests.simulation.scene import Scene, both_ways
 
 JOB = "x" * 100_000
 JOBS_COUNT = 12
@@ -159,3 +159,23 @@ def test_clients_wait_for_elements_while_the_leader_catches_up(monkeypatch: pyte
     scene.run(0.5)
     assert waiting.replies == [b"first", b"first"]
     assert lengths(scene, key)[0] < 999
+
+
+def test_a_read_that_finds_an_element_on_one_replica_gives_it_to_its_whole_quorum_first(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The third replica was equal to the leader before the leader took the element."""
+    monkeypatch.setattr(sections, "CELLS_MAX", 4)
+    scene = Scene(directives={**QUIET, "max-hints-size": "1", "sloppy-quorum": "no", "read-repair": "off"})
+    leader, ahead, third = scene.replicas("k", scene.process(0).region)
+    assert scene.ask(leader, "SADD k " + " ".join(map(str, range(20)))) == [20]
+    scene.run(0.5)
+    cut = both_ways(ahead, leader, third)
+    scene.cut(*cut, breaks=True)
+    scene.run(5.0)
+    assert scene.ask(ahead, "RESPKV QUORUM W one R one", "SADD k lone") == [b"OK", 1]
+    scene.mend(*cut, breaks=True)
+    scene.wait_for_rest()
+    assert lengths(scene, "k") == [20, 21, 20]
+    assert scene.ask(leader, "RESPKV QUORUM R all", "SCARD k") == [b"OK", 21]
+    assert lengths(scene, "k") == [21] * 3

@@ -151,3 +151,11 @@ def test_writes_that_a_node_hands_over_after_it_has_left_soon_reach_all_replicas
     scene.wait_until(lambda: held_record(scene.process(0), key.encode()))
     scene.mend(*both_ways(3, 1, 2), breaks=True)
     scene.wait_until(lambda: not scene.differences(), within_s=10.0)
+
+
+def test_a_node_joins_although_each_vote_takes_longer_to_save_than_the_usual_timeout() -> None:
+    scene = Scene(nodes=4, newcomers=1, directives={"request-timeout": "200", "ring-size": "16"})
+    for index in range(3):
+        scene.process(index).disk.sync_s = (0.3, 0.3)
+    scene.process(3).start()
+    scene.wait_until(lambda: scene.process(3).me in scene.node(0).cluster.members, within_s=9.0)

@@ -8,6 +8,7 @@ import pytest
 
 from respkv.cluster import published
 from respkv.config.shared_config import marked_nodes
+from respkv.placement.ring import BOTH
 from respkv.simulation.copies import held_record
 from tests.simulation.scene import Scene, both_ways
 
@@ -332,3 +333,44 @@ def test_marked_node_hands_over_its_first_writes_although_it_keeps_no_hints_any_
     settle(scene)
     assert scene.node(2).rebuild.set_aside
     assert_on_all(scene, {"MGET alone deleted": [b"v", None]})
+
+
+@pytest.mark.slow
+def test_marked_node_restarts_only_when_its_disk_says_that_it_has_handed_over() -> None:
+    """Otherwise the start keeps the data, and the node restarts again and again."""
+    scene = start()
+    cut, process = both_ways(2, 0, 1), scene.process(2)
+    scene.cut(*cut)
+    scene.run(5.0)
+    assert scene.ask(2, "RESPKV QUORUM W one R one", "SET alone v") == [b"OK", b"OK"]
+    assert scene.ask(0, f"RESPKV REBUILD {process.me}") == [b"OK"]
+    process.disk.sync_s = (2.0, 2.0)
+    incarnation = process.incarnation
+    scene.mend(*cut)
+    scene.wait_until(lambda: process.incarnation != incarnation and process.node is not None, step_s=0.05)
+    assert scene.node(2).rebuild.set_aside
+
+
+@pytest.mark.slow
+def test_marked_node_hands_over_to_another_region_if_it_has_become_the_only_replica_in_its_own() -> None:
+    """It waited for ever for another replica in its region."""
+    scene = Scene(regions="eu eu eu us", directives={"ring-size": "16"})
+    keys = [f"k{number}" for number in range(20)]
+    assert scene.ask(0, "CONFIG SET replication-factor 1") == [b"OK"]
+    # A marked node holds up a move, so it is marked only when the last ring of the move has been proposed.
+    others = [scene.node(index) for index in (0, 1, 3)]
+    scene.wait_until(lambda: all(node.cluster.ring.stage == BOTH for node in others), step_s=0.01)
+    scene.wait_until(lambda: not any(node.ring_changes._is_proposing for node in others), step_s=0.01)
+    scene.wait_until(lambda: any(node.ring_changes._is_proposing for node in others), step_s=0.001)
+    cut = both_ways(2, 0, 1, 3)
+    scene.cut(*cut)
+    scene.ask(0, f"RESPKV REBUILD {scene.process(2).me}")
+    scene.run(5.0)
+    assert marked(scene) == {2}
+    assert scene.ask(2, "RESPKV QUORUM W one R one", *(f"SET {key} v" for key in keys)) == [b"OK"] * (1 + len(keys))
+    assert not scene.node(0).cluster.ring.stage
+    assert [2] in [scene.replicas(key, "eu") for key in keys]
+    scene.mend(*cut)
+    scene.wait_until(lambda: scene.process(2).wipes, within_s=20.0)
+    scene.wait_for_rest()
+    assert scene.ask(0, f"EXISTS {' '.join(keys)}") == [len(keys)]
