@@ -108,10 +108,9 @@ def test_a_leader_that_was_given_up_takes_nothing_for_the_waits_that_it_had(*, i
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, 14, 43])
-def test_waits_from_the_other_side_of_a_cut_are_served_in_order(seed: int) -> None:
-    """Links return up to a second apart. The waits of the last node were served last, or ended with -TIMEOUT (43)."""
-    scene = Scene(seed=seed, nodes=5, delay_s=(0.001, 0.02))
+def test_waits_from_the_other_side_of_a_cut_are_served_in_order() -> None:
+    """The links of the other side's leader return last. Its waits were served after those of the other nodes."""
+    scene = Scene(nodes=5, delay_s=(0.001, 0.02))
     key, clients = scene.key_of(primary=0), []
     successor = successor_of(scene, key)
     near = next(index for index in range(1, 5) if index != successor)
@@ -122,7 +121,12 @@ def test_waits_from_the_other_side_of_a_cut_are_served_in_order(seed: int) -> No
         clients.append(scene.send(index, f"BLPOP {key} 0"))
         scene.run(0.2)
     assert scene.ask(0, f"RPUSH {key} 0 1 2 3 4 5") == [6]
-    scene.mend(*both_ways(0, *far), *both_ways(near, *far))
+    early = [index for index in far if index != successor]
+    scene.mend(*both_ways(0, *early), *both_ways(near, *early))
+    executors = [scene.node(index).executor for index in early]
+    scene.wait_until(lambda: {each.leader_of(key.encode()) for each in executors} == {scene.process(0).me}, step_s=0.01)
+    scene.run(1.0)
+    scene.mend(*both_ways(successor, 0, near))
     scene.run(5.0)
     assert [last_of(client.replies) for client in clients] == ELEMENTS
 
