@@ -104,8 +104,10 @@ class Tables:
     def __init__(self, directory: Path, options: TablesOptions | None = None, *, is_read_only: bool = False) -> None:
         """Open the tables. If there are none, create empty ones, unless `is_read_only`."""
         options = options or TablesOptions()
+        self._is_empty = not (directory / "CURRENT").exists()
+        """True while new tables have had no write. A first start then saves an iterator for each partition."""
         # RocksDB would create a new database here and delete the files that it does not know.
-        if not (directory / "CURRENT").exists() and any(directory.glob("*.sst")):
+        if self._is_empty and any(directory.glob("*.sst")):
             raise DamageError(f"cannot open the tables: {directory} has table files, but no file CURRENT")
         # If RocksDB created the directory, every user of the machine could read it.
         make_directory(directory)
@@ -192,6 +194,8 @@ class Tables:
         Also returns the hash to continue with, or None at the end. Rows whose keys have the same hash are never
         separated. Among many deleted rows, a batch may be short or empty before the end.
         """
+        if self._is_empty:
+            return [], None
         number = in_tables(partition)
         rows, following = self._batch(_PREFIX.pack(number, first_hash), _PREFIX.pack(number + 1, 0), rows_max)
         found = [(key[_PREFIX_BYTES:], record) for key, record in rows]
@@ -274,6 +278,7 @@ class Tables:
 
     def write_raw(self, rows: Sequence[tuple[bytes, bytes | None]]) -> bool:
         """Write or delete rows, given their keys in RocksDB. Returns False if RocksDB is stalling writes."""
+        self._is_empty = False
         batch = rocksdict.WriteBatch(raw_mode=True)
         put, delete = batch.put, batch.delete
         for key, record in rows:
