@@ -9,7 +9,6 @@ from __future__ import annotations
 import gc
 import os
 import signal
-from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -49,8 +48,6 @@ settings.load_profile("seeded")
 # By default, the collector takes a tenth of the time of the tests.
 gc.set_threshold(20_000, 10, 10)
 
-OTHER_WORKERS = 2
-"""So many workers run no real nodes. They use the CPU time that the others leave while they wait."""
 NICENESS = 10
 QUICK_EXAMPLES_DIVISOR = 10
 QUICK_EXAMPLES_MIN = 5
@@ -79,9 +76,11 @@ def pytest_sessionstart() -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     mark_slow_cases(items)
-    if config.getoption("markexpr") == "not slow":
+    is_quick = config.getoption("markexpr") == "not slow"
+    if is_quick:
         play_fewer_examples(items)
-    group_real_nodes(items, workers_count=int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")))
+    # In a whole run, real nodes are half of the work, so all workers begin with them.
+    group_real_nodes(items, by_file=not is_quick)
 
 
 def mark_slow_cases(items: list[pytest.Item]) -> None:
@@ -104,22 +103,20 @@ def play_fewer_examples(items: list[pytest.Item]) -> None:
             test._hypothesis_internal_use_settings = settings(full, max_examples=count)
 
 
-def group_real_nodes(items: list[pytest.Item], *, workers_count: int) -> None:
-    """Divide the files with real nodes among all workers but two. Those with the shared cluster come first, on one."""
+def group_real_nodes(items: list[pytest.Item], *, by_file: bool) -> None:
+    """Let tests with real nodes come first, and keep those with the shared cluster together on one worker.
+
+    The others join that group, unless each file is to be a group of its own.
+    """
     sharing = {item.path for item in items if "shared_cluster" in getattr(item, "fixturenames", ())}
-    items.sort(key=lambda item: item.path not in sharing)
-    counts = Counter(item.path for item in items if item.get_closest_marker("cluster"))
-    # Most tests on the shared cluster are short, so they count a third.
-    loads = [sum(counts[path] for path in sharing) // 3] + [0] * (workers_count - OTHER_WORKERS - 1)
-    groups = dict.fromkeys(sharing, 0)
-    for path, count in counts.most_common():
-        if path not in sharing:
-            groups[path] = loads.index(min(loads))
-            loads[groups[path]] += count
+    items.sort(key=lambda item: (not item.get_closest_marker("cluster"), item.path not in sharing))
     for item in items:
         item.stash[SHARES_CLUSTER] = item.path in sharing
         if item.get_closest_marker("cluster"):
-            item.add_marker(pytest.mark.xdist_group(f"cluster{groups[item.path]}"))
+            is_apart = by_file and item.path not in sharing
+            item.add_marker(
+                pytest.mark.xdist_group(f"{item.path.parent.name}.{item.path.stem}" if is_apart else "cluster")
+            )
 
 
 def pytest_collection_finish() -> None:
@@ -147,7 +144,7 @@ def share_processor(item: pytest.Item) -> None:
     if "shared_cluster" in getattr(item, "fixturenames", ()):
         assert item.get_closest_marker("cluster"), "a test with real nodes needs the marker `cluster`"
     if "PYTEST_XDIST_WORKER" in os.environ and not item.get_closest_marker("cluster"):
-        # This cannot be undone. The groups with real nodes are the largest, so their workers begin with them.
+        # This cannot be undone. No worker gets a test with real nodes after another test.
         os.setpriority(os.PRIO_PROCESS, 0, max(NICENESS, os.getpriority(os.PRIO_PROCESS, 0)))
     # Even while it is idle, it takes a fifth of a core.
     if SHARED_CLUSTER in item.config.stash and not item.stash[SHARES_CLUSTER]:

@@ -18,9 +18,9 @@ STATIC_STEPS = {
     "lint": ["ruff", "check", "--quiet", "."],
     "import contracts": ["lint-imports"],
 }
-QUICK_OPTIONS = ["-n", "3", "-m", "not slow"]
-ALL_OPTIONS = ["-n", "5", "--timing"]
-"""Tests with real nodes mostly wait. `tests/conftest.py` divides them among all workers but two."""
+ON_WORKERS = ["-n", "3", "--dist", "loadgroup"]
+"""Options of pytest-xdist. Tests with real nodes often wait, so three workers keep two cores busy. `tests/conftest.py`
+makes the groups."""
 SHOW_SLOWEST = "--durations=10"
 ALL = "--all"
 EXIT_INTERRUPTED = 130
@@ -40,8 +40,8 @@ def has_passed(name: str, check: subprocess.Popen[str]) -> bool:
 def run_tests(arguments: list[str]) -> int:
     """Run pytest and return its exit code."""
     print("tests" if ALL in arguments else f"tests, without the slow ones ({ALL} adds them)", flush=True)
-    options = ["--dist", "loadgroup", SHOW_SLOWEST, *(ALL_OPTIONS if ALL in arguments else QUICK_OPTIONS)]
-    options += [argument for argument in arguments if argument != ALL]
+    selection = ["--timing"] if ALL in arguments else ["-m", "not slow"]
+    options = [*ON_WORKERS, SHOW_SLOWEST, *selection, *(argument for argument in arguments if argument != ALL)]
     started = time.monotonic()
     # The tests start many nodes. From cached bytecode, each starts in less than half of the time.
     environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
