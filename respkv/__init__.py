@@ -7,7 +7,7 @@ Process: sockets, files and clocks
 `cli` | `simulation`     the command line | a whole cluster under virtual time, with faults
 `server`                 the process of a node: sockets, disk, signals
 `backup`                 backups, the archive, and point-in-time restores
-`copying`                imports and exports
+`copying`                imports, exports, and the writes of a restore
 `client`                 connections to a node or to a Redis, with redis-py
 
 Commands: from the bytes of a client to its reply

@@ -209,7 +209,7 @@ class NodeStatistics:
     net_output_bytes: int = 0
     keyspace_hits: int = 0
     keyspace_misses: int = 0
-    """Of quorum reads. `CoordinatorStatistics` has those of plain GETs and of commands on their leader."""
+    """The hits and misses of quorum reads. `CoordinatorStatistics` counts plain GETs and commands on their leader."""
     expired_keys: int = 0
     error_replies_total: int = 0
     errors: dict[str, int] = field(default_factory=dict)

@@ -29,7 +29,7 @@
 `extras`            says whether optional libraries are installed, and how to add them
 `output`            prints lines and tables
 
-The commands that copy data, with the package `copying`:
+The commands that copy data, with the packages `copying` and `backup`:
 `importing`         copies the keys of a running Redis into the cluster
 `exporting`         copies the cluster to another server, with the same code
 `following`         runs `import --follow`: handles signals and outages, and decides when both sides are equal

@@ -1,4 +1,4 @@
-"""Talks to a node, or to a Redis, as its client. The command line and `copying` build on this package.
+"""Talks to a node, or to a Redis, as its client. The command line, `copying` and `backup` build on this package.
 
 `connection`  connects to one server with redis-py, and explains failures
 `redis_node`  sends batches of commands, and retries those that were refused

@@ -1,4 +1,4 @@
-"""A node as a synchronous object: departures = node.turn(now, arrivals). Pure.
+"""A node as a synchronous object: departures = node.turn(now, wall_ms, arrivals). Pure.
 
 `node`        runs a turn, and has the order of the tasks; `turns` defines what goes in and what comes out.
 `wiring`      builds and connects everything, from a `start_state`.

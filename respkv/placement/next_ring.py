@@ -61,9 +61,9 @@ def with_members(ring: Ring, members: Sequence[Member], *, is_due: bool = True) 
 
 
 def with_weights(ring: Ring, weights: Mapping[NodeId, int]) -> Ring:
-    """Return the next ring with other shares for some members.
+    """Return the next ring with other weights for some members.
 
-    If they have a part in the present change, it begins anew.
+    If one of them holds partitions, now or after the change in progress, that change starts again.
     """
     members = [
         msgspec.structs.replace(member, weight=weights.get(member.node, member.weight)) for member in ring.members

@@ -1,7 +1,6 @@
 """Takes backups during the load, and restores past moments afterwards. `cut_promises` checks what they hold.
 
-A *cut* is the data that a backup or a restore yields. `Backups` has its own random generator, apart from the rest of
-the run.
+A *cut* is the data that a backup or a restore yields.
 
 Rule 1: a cut of a cluster at rest lacks no node, and has exactly the keys, values and expiries that clients read.
 Rule 2: a restore has all nodes that have kept their directories, even those that were down at its moment.

@@ -33,7 +33,7 @@ CRASH_RATIOS: Final = {
 }
 """The chance of a crash at each step of the work."""
 CRASHES_MAX: Final = 2
-"""Of each kind in one run, so that the work ends."""
+"""The most crashes of each kind in one run, so that the work ends."""
 DOWN_S: Final = (0.02, 0.5)
 WATCHED_RPCS: Final = tuple(method.name.encode() for method in (ROWS, LACKING, ROOTS, MEET))
 

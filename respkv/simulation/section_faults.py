@@ -23,7 +23,7 @@ from respkv.storage.freeze import UNITS_PARTITION, from_tables
 from respkv.storage.store import Store
 
 DEATHS_MAX: Final = 3
-"""Of each machine in one run, so that the load makes progress."""
+"""The most deaths of each machine in one run, so that the load makes progress."""
 ALL_BYTES: Final = 1 << 60
 
 

@@ -1,4 +1,4 @@
-"""Backups of one moment, across real processes. `simulation/test_moments.py` has the rules of a cut."""
+"""Backups of one moment, across real processes. `tests/backup/test_backups_with_faults.py` has the rules of a cut."""
 
 from __future__ import annotations
 

@@ -59,7 +59,7 @@ class KeyState(msgspec.Struct, array_like=True):
     """What a node holds of a key."""
 
     record: bytes
-    """Of a collection only the identity."""
+    """The record of the key. For a collection, this is only its identity, without the elements."""
     hints: list[str]
     """The nodes for which it holds a hint for this key."""
     size: int | None = None

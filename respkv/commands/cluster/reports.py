@@ -93,7 +93,7 @@ class Region(msgspec.Struct, frozen=True, kw_only=True):
     """The share of the ring with a primary here that is down."""
     keys: int | None = None
     bytes: int | None = None
-    """Of one copy. Both are None while all its nodes are down."""
+    """`keys` and `bytes` count one copy. Both are None while all nodes of the region are down."""
     lags_ms: dict[str, int] = {}
     """For each other region, the age of the oldest write of this one that it has not acknowledged. Empty while all
     nodes of this one are down."""
@@ -231,7 +231,7 @@ class Database(msgspec.Struct, frozen=True, kw_only=True):
     replicas: list[str]
     keys: int | None
     bytes: int | None
-    """Of one copy, as `dbN-maxmemory` counts them. Both are None while all replicas are down."""
+    """`keys` and `bytes` count one copy, as `dbN-maxmemory` does. Both are None while all replicas are down."""
     r: int
     w: int
     has_quorum: bool

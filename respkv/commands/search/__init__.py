@@ -1,4 +1,4 @@
-"""The commands of search. They answer for the whole database on any node (see the package `indexing`).
+"""The commands of search. They answer for the whole database on any node (see `search.cluster`).
 
 `indexes` creates, describes and drops indexes. `queries` has FT.SEARCH.
 `aggregations` has FT.AGGREGATE and FT.CURSOR.

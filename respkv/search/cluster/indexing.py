@@ -1,6 +1,7 @@
 """Builds the parts of this package, and connects them with the rest of a node. Pure.
 
-`Indexing` is the node's entry point to search. It creates the other objects only when the first index is defined.
+`Indexing` is the node's entry point to search. It always has the catalog and the cursors, and creates its `Parts` only
+when the first index is defined.
 
 Rule: A node without an index imports neither numpy nor the stemmer. So only `_build` uses the modules that need them. A
 thread imports those modules first, because the import would block the event loop for too long.
