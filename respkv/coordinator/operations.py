@@ -17,7 +17,7 @@ from typing import Any
 
 from respkv.config.quorums import Quorums
 from respkv.coordinator.coordinator import Coordinator
-from respkv.coordinator.refusals import error_after_effect
+from respkv.coordinator.refusals import after_effect
 from respkv.coordinator.rpc import RpcClient
 from respkv.errors import ClientError
 from respkv.resp.writer import INTERNAL_ERROR
@@ -120,7 +120,7 @@ class Operation:
         except StopIteration as stop:
             self._done(stop.value)
         except ClientError as error:
-            self._done(error_after_effect(error) if self._has_effect else error.reply())
+            self._done(after_effect(error.reply()) if self._has_effect else error.reply())
         except Exception as error:
             self._runner.internal_error(error)
             self._done(INTERNAL_ERROR)

@@ -3,7 +3,8 @@
 Some commands run in several steps. A step that is refused says that nothing was done, but earlier steps may have taken
 effect. Clients retry a refused command, which would repeat those steps. So such a refusal becomes a TIMEOUT.
 
-A `ClientError` has its outcome as a value. A reply is only bytes, so it is searched for the words of `Outcome`.
+These functions read the bytes of a reply, with patterns that are built from `Outcome`. Errors of other nodes are only
+bytes, and an error that quotes one of them inherits its promise, even if it has no outcome of its own.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from respkv.errors import NO_EFFECT, ClientError, Outcome
+from respkv.errors import NO_EFFECT, Outcome
 
 _CODES: Final = ("NOQUORUM", "BUSY", "OOM", "CLOCKSKEW", "TOOMANYSIBLINGS", "MOVED", "CLUSTERDOWN", "EXECABORT")
 """The codes which promise that nothing was done, whatever the text says."""
@@ -57,18 +58,3 @@ def in_part(error: bytes) -> bytes:
 def after_effect(reply: bytes) -> bytes:
     """Return the reply of a step that follows one with an effect. A refusal becomes a TIMEOUT."""
     return in_part(reply) if denies_effect(reply) else reply
-
-
-def error_denies_effect(error: ClientError) -> bool:
-    """Return whether an error says, by its code or its outcome, that nothing was done."""
-    return error.code in _CODES or error.outcome in NO_EFFECT
-
-
-def error_may_have_effect(error: ClientError) -> bool:
-    """Return whether a single command that has raised this error may take effect nevertheless."""
-    return error.code == "TIMEOUT" and not error_denies_effect(error)
-
-
-def error_after_effect(error: ClientError) -> bytes:
-    """Return the reply for an error that is raised after a step with an effect. A refusal becomes a TIMEOUT."""
-    return in_part(error.reply()) if error_denies_effect(error) else error.reply()

@@ -53,8 +53,6 @@ def test_an_outcome_means_the_same_as_a_value_and_as_bytes(outcome: Outcome) -> 
     assert refusals.after_effect(reply) == after_effect
     for each in (error, error_from(reply), RefusalError.quoting(error)):
         assert (each.outcome, each.reply()) == (outcome, reply)
-        assert refusals.error_may_have_effect(each) != is_refusal
-        assert refusals.error_after_effect(each) == after_effect
 
 
 @pytest.mark.parametrize(
@@ -63,11 +61,11 @@ def test_an_outcome_means_the_same_as_a_value_and_as_bytes(outcome: Outcome) -> 
         (NoQuorumError("why"), IN_PART + b"NOQUORUM why\r\n"),
         (ClientError("why"), b"-ERR why\r\n"),
         (ClientError("why", outcome=Outcome.NOTHING_CHANGED, tail=". Retry"), IN_PART + b"ERR why. Retry\r\n"),
-        (ClientError("unknown option 'x; nothing was done'"), b"-ERR unknown option 'x; nothing was done'\r\n"),
+        (QuorumTimeoutError("a node said BUSY; nothing was done"), IN_PART + b"a node said BUSY\r\n"),
     ],
 )
-def test_the_code_and_the_outcome_make_a_refusal_and_not_the_text(error: ClientError, reply: bytes) -> None:
-    assert refusals.error_after_effect(error) == reply
+def test_no_error_denies_the_effect_of_an_earlier_step(error: ClientError, reply: bytes) -> None:
+    assert refusals.after_effect(error.reply()) == reply
 
 
 @pytest.mark.parametrize(

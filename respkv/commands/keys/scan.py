@@ -14,7 +14,7 @@ from respkv.commands.keys.pages import Page
 from respkv.commands.keys.partition_walk import Walk, partitions_in_scope, spread_in_scope
 from respkv.commands.shared.options import parse_mode
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, parse_pattern, parse_scan, scan_reply
-from respkv.coordinator.refusals import error_may_have_effect, in_part
+from respkv.coordinator.refusals import in_part, may_have_effect
 from respkv.databases import DATABASES, database_of, is_together, key_of_group, shown
 from respkv.datatypes.elements.names import CURSOR_BITS
 from respkv.engine.context import Request
@@ -230,7 +230,7 @@ def _delete_piece(deletions: list[list[bytes]]) -> Generator[Step, Any, None]:
     try:
         yield from lead_or_raise(deletions)
     except ClientError as error:
-        if error_may_have_effect(error):
+        if may_have_effect(error.reply()):
             raise error_from(in_part(error.reply())) from None
         raise
 

@@ -83,7 +83,7 @@ def later_score_beats_a_better_one() -> list[Patch]:
 @bug("refusal denies earlier steps", features={Feature.LINEARIZABLE})
 def refusal_denies_earlier_steps() -> list[Patch]:
     """A command of several steps passes on the "nothing was done" of a later one."""
-    return [(operations, "error_after_effect", lambda error: error.reply())]
+    return [(operations, "after_effect", lambda reply: reply)]
 
 
 @bug("old hints enter as late writes", features={Feature.REGIONS, Feature.ABSENCE})
