@@ -341,6 +341,7 @@ def _call_directly(world: World) -> None:
         "format": encode([node.cluster.ring.epoch, node.cluster.ring.format]),
         "compare-without": encode([[], 1]),
         "mark": peer.me.encode(),
+        "files": encode({"write-quorum": "-", "user app": "0123456789abcdef"}),
         "answered": encode([1]),
         "cursor-reader": encode([node.me, 1, 1]),
         "summaries": encode([partition, [[partition, 0]]]),
