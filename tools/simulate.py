@@ -101,7 +101,7 @@ def show(verdict: Verdict, seconds: float) -> None:
     """Print the result of a seed in one line, and its violations if there are any."""
     word = "ok    " if verdict.passed else "FAILED"
     figures = f"{verdict.virtual_s:5.1f} virtual s in {seconds:4.1f} s, {verdict.requests:5d} requests"
-    figures += f", digest {verdict.digest:016x}"
+    figures += f", digest {verdict.digest:08x}"
     print(f"seed {verdict.scenario.seed:<7d} {word} {figures}  {verdict.scenario.title()}", flush=True)
     for violation in verdict.violations:
         print("   ", violation[-VIOLATION_CHARACTERS_MAX:].replace("\n", "\n    "), flush=True)
