@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 import redis
 
+from respkv.cli.processes import end_group
 from tools.cluster.harness import HOST, Cluster, NodeProcess, running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -35,8 +36,7 @@ def running(words: list[str], *, entry: NodeProcess) -> Iterator[subprocess.Pope
     try:
         yield worker
     finally:
-        os.killpg(worker.pid, signal.SIGKILL)
-        worker.wait()
+        end_group(worker)
 
 
 def leader_of_queue(nodes: Cluster) -> NodeProcess:
