@@ -33,6 +33,7 @@ from respkv.cli.processes import dying_with
 from respkv.config.conf_file import configure
 from respkv.config.directives import lookup
 from respkv.config.eviction import EVICTION_POLICIES
+from tests.support.snapshots import is_running
 from tools.cluster.harness import free_run
 from tools.generate_readme import MANUAL, PAGES, README, ROOT, generated
 
@@ -130,14 +131,6 @@ def prints(expected: str, printed: str) -> bool:
         any(found == line or (line.endswith(" ...") and found.startswith(line.removesuffix("..."))) for found in shapes)
         for line in wanted
     )
-
-
-def is_running(process_id: str) -> bool:
-    """Whether a process exists, and is not a zombie."""
-    try:
-        return Path("/proc", process_id, "stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
-        return False
 
 
 class Reader:

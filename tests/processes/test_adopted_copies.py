@@ -6,9 +6,8 @@ import shutil
 
 import pytest
 
-from tests.support.archives import shipper_of, wait_archived
+from tests.support.archives import kill_and_wait_for_shippers, wait_archived
 from tests.support.command_line import respkv
-from tests.support.snapshots import is_running
 from tools.cluster.harness import running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -31,9 +30,7 @@ def assert_has(node, value):
 
 def copy_directories(production, trial):
     """Copy a directory for each node of the trial, and start production again."""
-    shippers = [pid for pid in map(shipper_of, production) if pid]
-    production.kill_all()
-    wait_until("no process changes the directories", lambda: not any(map(is_running, shippers)))
+    kill_and_wait_for_shippers(*production)
     for original, node in zip(production, trial, strict=False):
         shutil.copytree(original.folder, node.folder)
     production.start()

@@ -11,12 +11,13 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from threading import Event
+from types import SimpleNamespace
 
 import pytest
 import redis
 
 from respkv.backup.archive_words import show_time
-from tests.support.archives import now_ms, shipper_of, wait_archived
+from tests.support.archives import kill_and_wait_for_shippers, now_ms, shipper_of, wait_archived
 from tests.support.command_line import respkv
 from tools.cluster.harness import running_cluster, wait_until
 from tools.cluster.s3 import BUCKET, KEY_ID, SECRET, running_s3
@@ -101,14 +102,17 @@ def bring_faults(cluster, s3, shop):
     s3.process.send_signal(signal.SIGCONT)
 
 
-def test_any_time_is_restored_after_kills_a_join_an_outage_a_flush_and_the_loss_of_all_machines(
-    tmp_path, monkeypatch, capsys
-):
-    def restore(at, node):
-        assert respkv("restore", URL, "--at", at, "--yes", "-p", node.port) == 0, capsys.readouterr()
+def restore(wall_ms, node):
+    assert respkv("restore", URL, "--at", show_time(wall_ms), "--yes", "-p", node.port) == 0
 
+
+@pytest.fixture(scope="module")
+def disaster(tmp_path_factory):
+    """An archive after kills, a join, an outage, an undone flush and the loss of all machines, and a new node."""
+    tmp_path = tmp_path_factory.mktemp("disaster")
     directives = ["--archive-url", URL, "--memtable-size", "1mb", "--db1-consistency", "linearizable"]
     with (
+        pytest.MonkeyPatch.context() as monkeypatch,
         running_s3(tmp_path / "s3") as s3,
         running_cluster(tmp_path / "old", count=3, directives=directives, start=False) as cluster,
         running_cluster(tmp_path / "new", count=1, directives=directives[-2:]) as new,
@@ -125,7 +129,7 @@ def test_any_time_is_restored_after_kills_a_join_an_outage_a_flush_and_the_loss_
         last_ms = now_ms()
         assert cluster[0].ask("FLUSHALL") == b"OK"
         wait_archived(cluster)
-        restore(show_time(last_ms), cluster[0])
+        restore(last_ms, cluster[0])
         shop.check(cluster[0], since_ms=last_ms, until_ms=last_ms)
 
         shown = [*(node.log() for node in cluster), str(cluster[0].ask("CONFIG", "GET", "*")), str(cluster[0].info())]
@@ -136,24 +140,33 @@ def test_any_time_is_restored_after_kills_a_join_an_outage_a_flush_and_the_loss_
             for node in cluster:
                 os.kill(shipper_of(node), signal.SIGKILL)
         lost_ms = now_ms()
-        cluster.kill_all()
+        kill_and_wait_for_shippers(*cluster)
         for node in cluster:
             shutil.rmtree(node.folder)
-        # Whether one node has shipped more than the others depends on the moment of the kill.
-        capsys.readouterr()
-        code = respkv("restore", URL, "--at", "latest", "-p", new[0].port)
-        assert code == int("so these are left out" in "".join(capsys.readouterr()))
-        shop.check(new[0], since_ms=reached_ms, until_ms=lost_ms)
+        yield SimpleNamespace(
+            shop=shop, node=new[0], faults_ms=range(first_ms, last_ms), reached_ms=reached_ms, lost_ms=lost_ms
+        )
 
-        assert respkv("archive", URL, "--verify") == 0, capsys.readouterr()
-        rng = random.Random(2)
-        for wall_ms in (rng.randrange(first_ms, last_ms) for _ in range(RESTORES)):
-            restore(show_time(wall_ms), new[0])
-            shop.check(new[0], since_ms=wall_ms, until_ms=wall_ms)
 
-        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "another secret")
-        capsys.readouterr()
-        assert respkv("archive", URL) == 1
-        said = capsys.readouterr().err
-        assert "SignatureDoesNotMatch" in said
-        assert KEY_ID not in said
+def test_the_latest_time_is_restored(disaster, capsys):
+    code = respkv("restore", URL, "--at", "latest", "--yes", "-p", disaster.node.port)
+    # Whether one node has shipped more than the others depends on the moment of the kill.
+    assert code == int("so these are left out" in "".join(capsys.readouterr()))
+    disaster.shop.check(disaster.node, since_ms=disaster.reached_ms, until_ms=disaster.lost_ms)
+    assert respkv("archive", URL, "--verify") == 0, capsys.readouterr()
+
+
+@pytest.mark.parametrize("seed", range(RESTORES))
+def test_any_time_during_the_faults_is_restored(disaster, seed):
+    wall_ms = random.Random(seed).choice(disaster.faults_ms)
+    restore(wall_ms, disaster.node)
+    disaster.shop.check(disaster.node, since_ms=wall_ms, until_ms=wall_ms)
+
+
+@pytest.mark.usefixtures("disaster")
+def test_a_wrong_secret_is_reported_without_the_key(monkeypatch, capsys):
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "another secret")
+    assert respkv("archive", URL) == 1
+    said = capsys.readouterr().err
+    assert "SignatureDoesNotMatch" in said
+    assert KEY_ID not in said

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import signal
 import time
-from pathlib import Path
 
+from tests.support.snapshots import children_of, is_running
 from tools.cluster.harness import wait_until
 
 
@@ -28,5 +29,14 @@ def wait_archived(nodes, wall_ms=None):
 
 
 def shipper_of(node):
-    children = " ".join(path.read_text() for path in Path(f"/proc/{node.pid}/task").glob("*/children"))
-    return next(map(int, children.split()), None)
+    return next(iter(children_of(node)), None)
+
+
+def kill_and_wait_for_shippers(*nodes):
+    """Kill nodes, and wait until nothing writes to their directories. A shipper outlives its node for a moment."""
+    children = [child for node in nodes for child in children_of(node)]
+    for node in nodes:
+        node.signal(signal.SIGKILL)
+    for node in nodes:
+        node.wait_ended()
+    wait_until("the shippers have ended", lambda: not any(map(is_running, children)))

@@ -16,8 +16,11 @@ def keys_in(path):
 
 
 def children_of(node):
-    tasks = Path(f"/proc/{node.pid}/task")
-    return [int(pid) for each in tasks.glob("*/children") for pid in each.read_text().split()]
+    children = []
+    for thread in Path(f"/proc/{node.pid}/task").glob("*"):
+        with suppress(FileNotFoundError, ProcessLookupError):  # The thread has just ended.
+            children += map(int, (thread / "children").read_text().split())
+    return children
 
 
 def is_running(pid):
