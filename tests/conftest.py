@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from respkv.compilation import SWITCH, compiled_folder
 from tests.support.stock import stock_server
@@ -66,6 +67,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("timing"):
         config.pluginmanager.register(Timing())
+    if config.getoption("hypothesis_profile") != "explore":
+        # Hypothesis also draws the constants of all imported modules. Its examples would then depend on which tests a
+        # worker has run before. There is no setting for this.
+        providers.constants_from_module = lambda _module: providers.Constants()
 
 
 def pytest_sessionstart() -> None:
