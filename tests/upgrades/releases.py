@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import subprocess
 import sys
 from pathlib import Path
@@ -30,8 +31,12 @@ def has_commit(commit: str) -> bool:
 
 
 def unpack(commit: str, folder: Path) -> list[str]:
-    """Put the package of a commit into an empty folder. Return the command that is `respkv` of that commit."""
-    archive = subprocess.run(["git", "-C", ROOT, "archive", commit, "respkv"], capture_output=True, check=True).stdout
-    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    """Put the package of a commit into a folder, unless it is there. Return the command that is its `respkv`."""
+    folder.mkdir(exist_ok=True)
+    with (folder / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (folder / "respkv").exists():
+            archive = subprocess.check_output(["git", "-C", ROOT, "archive", commit, "respkv"])
+            subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
     # Without the safe path, Python would take the package in the working directory.
     return ["env", f"PYTHONPATH={folder}", "PYTHONSAFEPATH=1", "RESPKV_COMPILED=no", sys.executable, "-m", "respkv"]
