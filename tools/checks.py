@@ -12,6 +12,8 @@ import sys
 import time
 from pathlib import Path
 
+from respkv.compilation import SWITCH
+
 BIN = Path(sys.executable).parent
 STATIC_STEPS = {
     "format": ["ruff", "format", "--check", "--quiet", "."],
@@ -23,6 +25,7 @@ ON_WORKERS = ["-n", "3", "--dist", "loadgroup"]
 makes the groups."""
 SHOW_SLOWEST = "--durations=10"
 ALL = "--all"
+EXIT_NO_TESTS = 5
 EXIT_INTERRUPTED = 130
 
 
@@ -37,17 +40,28 @@ def has_passed(name: str, check: subprocess.Popen[str]) -> bool:
     return not check.returncode
 
 
-def run_tests(arguments: list[str]) -> int:
+def run_pytest(name: str, options: list[str]) -> int:
     """Run pytest and return its exit code."""
-    print("tests" if ALL in arguments else f"tests, without the slow ones ({ALL} adds them)", flush=True)
-    selection = ["--timing"] if ALL in arguments else ["-m", "not slow"]
-    options = [*ON_WORKERS, SHOW_SLOWEST, *selection, *(argument for argument in arguments if argument != ALL)]
     started = time.monotonic()
     # The tests start many nodes. From cached bytecode, each starts in less than half of the time.
     environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
     code = subprocess.run([sys.executable, "-m", "pytest", *options], check=False, env=environment).returncode
-    print(f"{'tests':<18}{'ok' if code == 0 else f'FAILED (exit code {code})'}  {time.monotonic() - started:.1f} s")
+    verdict = {0: "ok", EXIT_NO_TESTS: "none selected"}.get(code, f"FAILED (exit code {code})")
+    print(f"{name:<18}{verdict}  {time.monotonic() - started:.1f} s", flush=True)
     return code
+
+
+def run_tests(arguments: list[str]) -> int:
+    """Run the selected tests, and return an exit code of pytest."""
+    print("tests" if ALL in arguments else f"tests, without the slow ones ({ALL} adds them)", flush=True)
+    selection = ["--timing"] if ALL in arguments else ["-m", "not slow"]
+    options = [*ON_WORKERS, SHOW_SLOWEST, *selection, *(argument for argument in arguments if argument != ALL)]
+    if ALL not in arguments or os.environ.get(SWITCH, "no") == "no":
+        return run_pytest("tests", options)
+    # A process loads either the sources or the compiled code.
+    codes = [run_pytest("tests", [*options, "--compiled-scenes=without"])]
+    codes.append(run_pytest("compiled scenes", [*options, "--compiled-scenes=only"]))
+    return max((code for code in codes if code != EXIT_NO_TESTS), key=abs, default=EXIT_NO_TESTS)
 
 
 def main(arguments: list[str]) -> int:

@@ -48,6 +48,7 @@ def read(data):
 
 
 @given(ROWS, ROWS, st.integers(1, 5))
+@pytest.mark.sources
 def test_rows_come_back_and_digests_tell_equal_partitions_however_they_were_divided(state, rows, changes, size):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(shares, "SHARE_BLOCK_BYTES", 30)

@@ -66,6 +66,7 @@ def test_replies_are_those_of_redis_8(
 @pytest.mark.stock("valkey-9")
 @given(commands=sequences(*shared, *of_valkey), resp=st.sampled_from([2, 3]))
 @settings(max_examples=15)
+@pytest.mark.sources
 def test_replies_are_those_of_valkey_9(stock_valkey_9: Path, commands: list[Command], resp: int) -> None:
     compare(stock_valkey_9, commands, resp=resp)
 

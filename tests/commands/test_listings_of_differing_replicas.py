@@ -150,6 +150,7 @@ def test_without_a_read_quorum_they_fail_like_get() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.sources
 def test_fallbacks_answer_for_replicas_that_are_down() -> None:
     """The only live replica was away, and fallbacks have acknowledged the write."""
     scene = Scene(nodes=5, directives={"anti-entropy-interval": "0", "read-repair": "off"})

@@ -63,6 +63,7 @@ UNTOUCHED = [[b"a", b"b"], 300, None]
 
 
 @pytest.mark.parametrize("way", WAYS)
+@pytest.mark.sources
 def test_full_memory_refuses_all_or_nothing_and_lets_clients_free_it(way):
     world = with_slow_scripts(1)
     client = with_jobs(world)
@@ -74,6 +75,7 @@ def test_full_memory_refuses_all_or_nothing_and_lets_clients_free_it(way):
 
 
 @pytest.mark.parametrize("pings_count", [0, 600], ids=["short", "long"])
+@pytest.mark.sources
 def test_a_worker_with_the_flag_allow_oom_goes_on_while_memory_is_full(pings_count):
     world = with_slow_scripts(1)
     client = with_jobs(world)
@@ -84,6 +86,7 @@ def test_a_worker_with_the_flag_allow_oom_goes_on_while_memory_is_full(pings_cou
     assert state(client) == [[b"a"], 301, None]
 
 
+@pytest.mark.sources
 def test_full_memory_refuses_all_plain_writes_of_a_transaction():
     world = World(1)
     client = with_jobs(world)
@@ -130,6 +133,7 @@ def test_an_error_that_redis_has_too_leaves_the_other_writes(way, line):
     assert state(client) == [[b"a"], 300, None if way in {"script", "function"} else b"1"]
 
 
+@pytest.mark.sources
 def test_a_script_catches_a_refusal_until_it_has_written():
     world = World(1)
     client = with_jobs(world)
@@ -174,6 +178,7 @@ def test_a_script_does_not_escape_the_limit_of_its_database_by_taking_long():
     assert state(client) == [[b"a"], 301, None]
 
 
+@pytest.mark.sources
 def test_a_long_script_trims_a_large_stream_while_memory_is_full():
     world = with_slow_scripts(1)
     client = world.connect()

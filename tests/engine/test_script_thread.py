@@ -204,6 +204,7 @@ def test_before_format_6_a_long_script_writes_whole_keys_and_has_no_large_ones()
 
 
 @pytest.mark.slow
+@pytest.mark.sources
 def test_a_long_script_adds_nothing_to_large_collections_that_fill_the_memory() -> None:
     world = with_slow_scripts(1)
     client = with_backlog(world)

@@ -12,6 +12,7 @@ from tests.simulation.scene import Scene, both_ways
 
 
 @pytest.mark.slow
+@pytest.mark.sources
 def test_commands_that_wait_for_their_leader_are_not_looked_at_one_by_one() -> None:
     # Each new command looked at all that waited. With 100,000 of them the node hung for minutes. Other tests let few
     # commands wait.

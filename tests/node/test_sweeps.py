@@ -36,6 +36,7 @@ def keys_on_disk(count: int, ttl_s: Callable[[int], float], *, places: int) -> I
         yield scene, ScannedRows(scene)
 
 
+@pytest.mark.sources
 def test_a_sweep_ends_before_the_timetable_runs_out() -> None:
     with keys_on_disk(3000, lambda number: 1 + number / 10, places=400) as (scene, _):
         for second in range(5, 101, 5):
@@ -43,12 +44,14 @@ def test_a_sweep_ends_before_the_timetable_runs_out() -> None:
             assert scene.ask(0, "DBSIZE")[0] <= 3000 - 10 * (second - 1) + 2
 
 
+@pytest.mark.sources
 def test_no_sweep_runs_while_the_timetable_is_full() -> None:
     with keys_on_disk(2000, lambda number: 35 + number / 100, places=400) as (scene, rows):
         scene.run(30.0)
         assert rows.count == 0
 
 
+@pytest.mark.sources
 def test_rows_that_sweeps_read_are_limited_by_the_keys_that_expire() -> None:
     with keys_on_disk(4000, lambda number: number, places=60) as (scene, rows):
         scene.run(120.0)
@@ -57,6 +60,7 @@ def test_rows_that_sweeps_read_are_limited_by_the_keys_that_expire() -> None:
         assert rows.count <= 120 * LOWEST_RATE + 2 * sweep_pace.ROWS_PER_EXPIRY * expired
 
 
+@pytest.mark.sources
 def test_keys_that_expire_together_are_found_by_one_sweep() -> None:
     with keys_on_disk(3000, lambda _: 30, places=400) as (scene, rows):
         scene.run(29.0)
@@ -65,6 +69,7 @@ def test_keys_that_expire_together_are_found_by_one_sweep() -> None:
         assert rows.count < 2 * 3000
 
 
+@pytest.mark.sources
 def test_a_late_sweep_deletes_all_expired_keys_that_it_reads() -> None:
     """The keys that expire next overflow the timetable, and their time passes during the sweep."""
     with pytest.MonkeyPatch.context() as patch:

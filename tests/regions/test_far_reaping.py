@@ -82,6 +82,7 @@ def change_during_the_last_step(scene: Scene, command: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.sources
 def test_a_field_that_another_region_deletes_while_it_is_settled_does_not_return() -> None:
     scene = Scene(regions="eu us", directives={"tombstone-grace": "10"})
     count_in_lives(scene, "HINCRBY h f 1", lives=INTERVALS_KEPT + 1)
@@ -97,6 +98,7 @@ def test_a_field_that_another_region_deletes_while_it_is_settled_does_not_return
 @pytest.mark.parametrize(
     "commands", [["SADD s a", "DEL s"], ["SADD s a"] * (INTERVALS_KEPT + 1)], ids=["reaped", "settled"]
 )
+@pytest.mark.sources
 def test_regions_become_equal_if_one_has_changed_a_collection_before_the_last_step(commands: list[str]) -> None:
     scene = Scene(regions="eu us", directives={"tombstone-grace": "10", "anti-entropy-interval": "0"})
     for number, command in enumerate(commands):

@@ -53,6 +53,7 @@ def scene_without_comparisons(regions: str, *, first_format: int = formats.NEWES
     ],
     ids=["all up", "on disk", "strict quorum", "fallbacks"],
 )
+@pytest.mark.sources
 def test_old_hints_enter_at_the_first_attempt(regions: str, down: tuple[int, ...], directives: dict[str, str]) -> None:
     scene = scene_without_comparisons(regions, **directives)
     hold_old_hints(scene)
@@ -70,6 +71,7 @@ def test_old_hints_enter_at_the_first_attempt(regions: str, down: tuple[int, ...
 
 
 @pytest.mark.slow
+@pytest.mark.sources
 def test_a_fallback_of_an_earlier_release_gets_no_message_that_it_does_not_know() -> None:
     scene = scene_without_comparisons("eu us us us us us", first_format=6)
     for _, node in scene.world.nodes():

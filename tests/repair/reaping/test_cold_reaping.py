@@ -48,6 +48,7 @@ def assert_reaped(scene: Scene, keys: list[str]) -> None:
 
 
 @pytest.mark.parametrize("event", ["", "restart", "flush"])
+@pytest.mark.sources
 def test_a_deletion_makes_no_node_scan(event: str) -> None:
     scene, keys = with_tombstones_on_disk(10, nodes=3)
     if event == "restart":
@@ -69,6 +70,7 @@ def test_tombstones_whose_names_do_not_fit_are_reaped() -> None:
     assert_reaped(scene, keys)
 
 
+@pytest.mark.sources
 def test_one_scan_ends_an_overflow() -> None:
     """The scan comes before the tombstones are ripe, and there is room for their names by then."""
     scene, keys = with_tombstones_on_disk(10, nodes=1)

@@ -127,6 +127,7 @@ def test_tombstones_stay_while_a_node_is_away() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_hint", [True, False])
+@pytest.mark.sources
 def test_tombstone_stays_while_a_fallback_has_a_hint_or_a_copy(*, is_hint: bool) -> None:
     scene = Scene(nodes=4, directives=GRACE)
     key = scene.key_of(primary=0, without=3)
@@ -294,6 +295,7 @@ def hold_hint(scene: Scene, index: int, key: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.sources
 def test_hint_keeps_only_the_tombstone_of_its_own_key() -> None:
     scene = Scene(nodes=4, directives=GRACE)
     key = scene.key_of(primary=0, without=3)
@@ -306,6 +308,7 @@ def test_hint_keeps_only_the_tombstone_of_its_own_key() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.sources
 def test_hint_that_arises_during_the_rest_keeps_the_tombstone() -> None:
     scene = Scene(nodes=4, directives=GRACE)
     key = scene.key_of(primary=0, without=3)

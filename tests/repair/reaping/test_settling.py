@@ -57,6 +57,7 @@ def heal(scene: Scene) -> None:
         ("INCR {}", "DEL {}"),
     ],
 )
+@pytest.mark.sources
 def test_a_number_that_is_deleted_beyond_a_cut_does_not_return_by_settling(increment: str, removal: str) -> None:
     scene = Scene(directives=GRACE)
     key = scene.key_of(primary=0)
@@ -68,6 +69,7 @@ def test_a_number_that_is_deleted_beyond_a_cut_does_not_return_by_settling(incre
 
 
 @pytest.mark.slow
+@pytest.mark.sources
 def test_a_member_that_two_leaders_have_added_does_not_return_by_settling() -> None:
     scene = Scene(directives={**GRACE, "read-quorum": "one", "write-quorum": "one"})
     key = scene.key_of(primary=0)
@@ -84,6 +86,7 @@ def test_a_member_that_two_leaders_have_added_does_not_return_by_settling() -> N
 
 
 @pytest.mark.slow
+@pytest.mark.sources
 def test_an_expiry_that_is_set_beyond_a_cut_outlasts_settling() -> None:
     scene = Scene(directives=GRACE)
     key = scene.key_of(primary=0)

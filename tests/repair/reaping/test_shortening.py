@@ -120,6 +120,7 @@ def cut_off_while_folding(scene: Scene, command: str, *, stall_ms: int = 0) -> l
         ("INCR {}", "DEL {}"),
     ],
 )
+@pytest.mark.sources
 def test_a_number_that_is_deleted_beyond_a_cut_does_not_return_by_a_fold(increment: str, removal: str) -> None:
     scene = Scene(directives={"tombstone-grace": "2"})
     key = scene.key_of(primary=0)
@@ -132,6 +133,7 @@ def test_a_number_that_is_deleted_beyond_a_cut_does_not_return_by_a_fold(increme
 
 
 @pytest.mark.slow
+@pytest.mark.sources
 def test_a_fold_does_not_outlive_a_flush_that_the_leader_hears_of_late() -> None:
     scene = Scene(directives={"tombstone-grace": "2"})
     key = scene.key_of(primary=0)

@@ -227,6 +227,7 @@ def test_a_cache_evicts_so_that_keys_and_indexes_fit_together():
 
 
 @pytest.mark.slow
+@pytest.mark.sources
 def test_the_copies_that_compaction_makes_neither_evict_keys_nor_refuse_writes():
     world = World(1, maxmemory="6mb", maxmemory_policy="allkeys-random")
     client, store = world.connect(), world.nodes[0].context.store
