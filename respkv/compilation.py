@@ -186,6 +186,8 @@ class _CompiledFinder(MetaPathFinder):
 
 def load_compiled() -> None:
     """Load hot modules in their compiled form from now on, if there is one of exactly the present sources."""
+    if any(isinstance(finder, _CompiledFinder) for finder in sys.meta_path):
+        return
     # Without source files, as in a zip archive, there is nothing to compare with.
     with contextlib.suppress(OSError):
         if os.environ.get(SWITCH) != "no" and _compiled_root().is_dir() and (folder := compiled_folder()).is_dir():

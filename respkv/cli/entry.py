@@ -9,9 +9,12 @@ this file recognizes `server` by itself. The same holds for `ready`, which runs 
 
 from __future__ import annotations
 
+import gc
 import os
 import re
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from respkv.cli.server_arguments import INSTEAD_OF_SERVER, wants_server
@@ -51,14 +54,27 @@ def main() -> int:
         _handle_signals_of_a_container()
         # This has to come before the import of the node.
         load_compiled()
-        from respkv.server.main import run_server
+        with _collector_paused():
+            from respkv.server.main import run_server
 
         return run_server(arguments[1:])
     if arguments[:1] in (["backup"], ["restore"]):
         load_compiled()
-    from respkv.cli.app import run_app
+    with _collector_paused():
+        from respkv.cli.app import run_app
 
     return run_app(arguments)
+
+
+@contextmanager
+def _collector_paused() -> Iterator[None]:
+    """Keep the garbage collector away from the objects that imports create. Nearly all of them live for ever."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def _handle_signals_of_a_container() -> None:
