@@ -14,13 +14,6 @@ ROOT = Path(__file__).parent.parent.parent
 GRACE_S = 10
 
 
-def wait_for_end(pidfd: int) -> bool:
-    try:
-        return bool(select.select([pidfd], [], [], GRACE_S)[0])
-    finally:
-        os.close(pidfd)
-
-
 def test_a_process_ends_with_sigterm(tmp_path: Path) -> None:
     process = start([sys.executable, "-c", "import signal; signal.pause()"], log_path=tmp_path / "log")
     assert stop([process], is_hurried=lambda: False) == 0
@@ -50,13 +43,18 @@ def test_processes_end_with_a_killed_supervisor(tmp_path: Path) -> None:
         "process = start([sys.executable, '-c', 'import signal; signal.pause()'], log_path=Path(sys.argv[1]))\n"
         "print(process.pid, flush=True); signal.pause()"
     )
-    with subprocess.Popen(
-        [sys.executable, "-c", program, tmp_path / "log"], cwd=ROOT, stdout=subprocess.PIPE, text=True
-    ) as supervisor:
-        assert supervisor.stdout is not None
-        pidfd = os.pidfd_open(int(supervisor.stdout.readline()))
+    # The process writes nothing to its log, so the pipe becomes readable only when the process has ended.
+    log = tmp_path / "log"
+    os.mkfifo(log)
+    reader = os.open(log, os.O_RDONLY | os.O_NONBLOCK)
+    with subprocess.Popen([sys.executable, "-c", program, log], cwd=ROOT, stdout=subprocess.PIPE) as supervisor:
+        assert supervisor.stdout.readline()
+        was_running = not select.select([reader], [], [], 0)[0]
         supervisor.kill()
-        assert wait_for_end(pidfd)
+    has_ended = select.select([reader], [], [], GRACE_S)[0]
+    os.close(reader)
+    assert was_running
+    assert has_ended
 
 
 def test_ends_are_described() -> None:
