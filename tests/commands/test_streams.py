@@ -30,6 +30,8 @@ odd_ids = [
     b"18446744073709551615-18446744073709551615",
     b"18446744073709551616",
 ]
+# Redis 7.4 has given "+" a meaning as the start of a read, which the Redis that this is compared with lacks.
+odd_starts = [each for each in odd_ids if each != b"+"]
 words: dict[str, st.SearchStrategy[Any]] = {
     "key": st.sampled_from([b"a", b"b"]),
     "id": mostly(ids, *odd_ids),
@@ -53,7 +55,7 @@ words: dict[str, st.SearchStrategy[Any]] = {
     "full": options(
         "FULL", "full COUNT 2", odd=("FULL COUNT x", "FULL COUNT", "x", "FULL x 2", "FULL COUNT 0", "FULL COUNT -1")
     ),
-    "starts": st.lists(mostly([*ids, b"0", b"0-0"], *odd_ids, b"$", b">"), min_size=2, max_size=2),
+    "starts": st.lists(mostly([*ids, b"0", b"0-0"], *odd_starts, b"$", b">"), min_size=2, max_size=2),
     "state": options(
         *("", "ENTRIESADDED 9", "MAXDELETEDID 2-1"),
         odd=("ENTRIESADDED 0", "ENTRIESADDED -1", "MAXDELETEDID 7", "MAXDELETEDID x", "ENTRIESADDED"),
@@ -100,8 +102,7 @@ group_words: dict[str, st.SearchStrategy[Any]] = words | {
     "group": mostly([b"g", b"h"], b"x"),
     "consumer": st.sampled_from([b"c", b"d"]),
     "start": mostly([*ids, b"$", b"0", b"0"], *odd_ids),
-    # Redis 7.4 has given "+" a meaning, and with it another error than that of the Redis which this is compared with.
-    "start_or_new": mostly([b">"] * 5 + [b"0"] * 2 + ids[:5], b"$", *[each for each in odd_ids[:9] if each != b"+"]),
+    "start_or_new": mostly([b">"] * 5 + [b"0"] * 2 + ids[:5], b"$", *odd_starts[:8]),
     # With a count that is too high, Redis 7 shows a negative lag. `test_group_lag.py` has such counts.
     "making": options("", "MKSTREAM", "ENTRIESREAD 0", odd=("ENTRIESREAD x", "ENTRIESREAD -2", "ENTRIESREAD", "x")),
     "reading": options(
