@@ -81,9 +81,45 @@ def last_of(reply: object) -> object:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [11, 22, 23, 41, 45, 75, 111, 220, 228, 334, 389])
+@pytest.mark.parametrize("seed", range(2 * len(FAULTS)))
 def test_waiting_clients_are_served_in_order(seed: int) -> None:
     assert served(seed) == ELEMENTS
+
+
+@pytest.mark.slow
+def test_a_new_leader_serves_nobody_before_the_slowest_node_has_given_up_the_old_one() -> None:
+    """A node that was paused itself is more patient with the silent leader, so the oldest wait moves last."""
+    scene = Scene(nodes=5)
+    key = scene.key_of(primary=0)
+    successor = successor_of(scene, key)
+    patient = next(index for index in range(1, 5) if index != successor)
+    clients = []
+    for index in (patient, successor):
+        clients.append(scene.send(index, f"BLPOP {key} 0"))
+        scene.run(0.4)
+    scene.process(patient).stop(1.5)
+    scene.run(1.6)
+    scene.process(0).stop(60.0)
+    scene.wait_until(lambda: scene.node(successor).executor.leader_of(key.encode()) != scene.process(0).me, step_s=0.01)
+    assert scene.ask(successor, f"RPUSH {key} 0 1") == [2]
+    scene.run(0.3)
+    assert scene.node(patient).executor.leader_of(key.encode()) == scene.process(0).me
+    scene.wait_until(lambda: not any(client.waiting for client in clients), within_s=8.0)
+    assert [last_of(client.replies) for client in clients] == ELEMENTS[:2]
+
+
+@pytest.mark.slow
+@pytest.mark.sources
+def test_a_new_client_does_not_overtake_a_wait_that_is_being_renewed() -> None:
+    scene = Scene(nodes=3)
+    key = scene.key_of(primary=0)
+    older, waits = scene.send(1, f"BLPOP {key} 0"), scene.node(0).executor.waits._waits
+    scene.wait_until(lambda: any(each.is_away for each in waits.on(key.encode())), step_s=0.0005)
+    # The leader has asked for the renewal. A pause of the client's node delays it.
+    scene.process(1).stop(0.2)
+    newer = scene.send(0, f"RPUSH {key} 0 1", f"BLPOP {key} 0")
+    scene.wait_until(lambda: not older.waiting and not newer.waiting, step_s=0.01)
+    assert [last_of(older.replies), last_of(newer.replies)] == ELEMENTS[:2]
 
 
 @pytest.mark.slow_cases
