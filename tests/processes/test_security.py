@@ -365,8 +365,13 @@ def test_maxclients(cluster: Cluster) -> None:
     node = cluster[1]
     with contextlib.ExitStack() as stack:
         first = stack.enter_context(node.connect())
+
+        def rejected_count() -> int:
+            # Another connection for this could still count as a client when the next ones arrive.
+            return int(first.ask("INFO", "stats").decode().split("rejected_connections:")[1].split()[0])
+
         assert first.ask("CONFIG", "SET", "maxclients", 5) == b"OK"
-        rejected = int(node.info("stats")["rejected_connections"])
+        rejected = rejected_count()
         wires = [first, *(stack.enter_context(node.connect()) for _ in range(4))]
         assert {wire.ask("PING") for wire in wires} == {b"PONG"}
         with node.connect() as sixth:
@@ -379,6 +384,5 @@ def test_maxclients(cluster: Cluster) -> None:
                 return sixth.received() == b"+PONG\r\n"
 
         wait_until("there is room again", may_come_in)
-        text = first.ask("INFO", "stats").decode()
-        assert int(text.split("rejected_connections:")[1].split()[0]) > rejected
+        assert rejected_count() > rejected
         assert first.ask("CONFIG", "SET", "maxclients", 10000) == b"OK"

@@ -179,7 +179,9 @@ def test_a_failed_write_stops_the_node(tmp_path: Path) -> None:
         node = cluster[0]
         (node.folder / "state").rename(node.folder / "state.away")
         assert exit_code_after(node, packed("CONFIG", "SET", "request-timeout", "1500")) == EXIT_DISK
-        assert f"the disk failed, stopping without a retry: cannot write {node.folder}/state/" in node.log()
+        # A write of its own fails only at its sync, if the directory is renamed after the file was.
+        reasons = (f"cannot write {node.folder}/state/", f"cannot sync the directory {node.folder}/state:")
+        assert any(f"the disk failed, stopping without a retry: {reason}" in node.log() for reason in reasons)
 
 
 @pytest.mark.slow

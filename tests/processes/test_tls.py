@@ -93,7 +93,8 @@ def test_only_certificates_of_the_ca_are_accepted(secure: Cluster, authority: Au
         "it sent plain text to a port with TLS",
         "TLS on a port without TLS",
     ):
-        assert reason in node.log()
+        # The client may have ended before the node logs why.
+        wait_until(f"the log says: {reason}", lambda reason=reason: reason in node.log())
     assert node.ask("CONFIG", "SET", "tls-auth-clients", "optional") == b"OK"
     assert redis_cli(port, *ca, "PING") == "PONG\n"
     assert "PONG" not in answer(authority, "expired")
