@@ -309,7 +309,8 @@ def files() -> list[Path]:
     """The files of the repository, without what Python has cached."""
     below = [path for folder in FOLDERS for path in (ROOT / folder).rglob("*")]
     foreign = {"__pycache__", "node_modules"}
-    return [path for path in [*ROOT.iterdir(), *below] if path.is_file() and foreign.isdisjoint(path.parts)]
+    paths = [*ROOT.iterdir(), *below]
+    return [path for path in paths if path.is_file() and foreign.isdisjoint(path.relative_to(ROOT).parts)]
 
 
 def texts() -> Iterator[tuple[str, str]]:
