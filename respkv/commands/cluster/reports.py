@@ -334,7 +334,7 @@ class Whereabouts(msgspec.Struct, frozen=True):
 # --- commands with PLAN
 
 
-class Share(msgspec.Struct, frozen=True):
+class NodeChange(msgspec.Struct, frozen=True):
     """How many partitions a node holds before and after a change."""
 
     id: str
@@ -363,7 +363,7 @@ class Plan(msgspec.Struct, frozen=True):
     """How many each partition has afterwards."""
     crowded: int
     """How many partitions have replicas in fewer zones afterwards than the present members would allow."""
-    nodes: list[Share]
+    nodes: list[NodeChange]
     lost: int
     """How many partitions have no replica left after RESPKV RECOVER, or only replicas that leave and are down."""
     is_spread: bool = True

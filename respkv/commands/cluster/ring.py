@@ -16,7 +16,7 @@ from respkv.cluster.published import machines_of
 from respkv.cluster.upgrades import release_of
 from respkv.commands.cluster.databases import stored_bytes
 from respkv.commands.cluster.members import find_node, find_nodes, is_cleaning_up, members_by_id
-from respkv.commands.cluster.reports import Plan, Share
+from respkv.commands.cluster.reports import NodeChange, Plan
 from respkv.commands.cluster.sharing import describe_sharing
 from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, founder_problem, host_and_port
 from respkv.engine.context import Context, Request
@@ -260,7 +260,7 @@ def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = froz
         sharing=describe_sharing(planned, machines),
         shards=wanted.shards,
         nodes=[
-            Share(
+            NodeChange(
                 id=member.node,
                 name=member.node[:8],
                 address=f"{members[member.node].address.host}:{members[member.node].address.port}",

@@ -76,7 +76,7 @@ class HashKind(Kind[Part, dict[bytes, bytes]]):
 
     def dump_in_steps(self, parts: Parts, now_ms: int) -> Iterator[bytes]:
         part, deadlines = self.part_in(parts), deadlines_of(parts)
-        expired_count, first_ms = (0, FOREVER) if deadlines is None else _survey(deadlines, now_ms)
+        expired_count, first_ms = (0, FOREVER) if deadlines is None else _count_expired(deadlines, now_ms)
         if expired_count == len(part):
             return
         yield _head(len(part) - expired_count, first_ms)
@@ -150,7 +150,7 @@ def _packed_field(name: bytes, value: bytes, *, at_ms: int, first_ms: int) -> by
     return packed if first_ms == FOREVER else length(0 if at_ms == FOREVER else at_ms - first_ms + 1) + packed
 
 
-def _survey(deadlines: Deadlines, now_ms: int) -> tuple[int, int]:
+def _count_expired(deadlines: Deadlines, now_ms: int) -> tuple[int, int]:
     """Return how many fields have expired, and when the first of the others expires."""
     expired_count, first_ms = 0, FOREVER
     for cells in by_section(deadlines.cells):
