@@ -218,7 +218,7 @@ class Lack:
     def removal_deltas(self, removals: Iterator[Entry], *, actor: bytes, entries_max: int = 0) -> Iterator[bytes]:
         """Yield deltas that only remove entries, under a new actor that no copy has seen (rule 2)."""
         actor = REMOVER_PREFIX + actor[len(REMOVER_PREFIX) :]
-        # If the deltas had an earlier expiry than the reader, it could mistake them for writes after it expired.
+        # Use the later expiry. Otherwise the reader could take these deltas for writes made after its copy expired.
         expiry = max(self._reader.expiry, self._writer.expiry)
         # Use the earliest possible stamps, because listings of keys trust the copy with the latest stamp.
         stamp = max(stamp_at(self._reader.context.newest(), 0), stamp_at(expiry, 0))

@@ -236,7 +236,7 @@ def is_counter(record: bytes) -> bool:
         return False
     first += record[first] == _MINUS
     end = first
-    while 48 <= record[end] <= 57:  # At the latest, `_END` ends it.
+    while 48 <= record[end] <= 57:  # The record ends with `_END`, which stops this loop.
         end += 1
     return end > first and record[end] == _BLANK
 

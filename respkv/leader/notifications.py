@@ -162,7 +162,7 @@ class Notifications:
             if not has_only_expired_fields(old, at_ms):
                 events += [("expired", key)] if has_lapsed(old, at_ms) else []
             elif is_plain(merged) and self._is_first_region and not self.leads_sets:
-                # Any other write has run on a leader, which has published these.
+                # Only a plain SET bypasses the leader. For any other write, the leader has published these events.
                 events += [("hexpired", key), ("del", key)]
         self.publish(events)
 

@@ -246,7 +246,7 @@ class CommandRunner:
         except NotReadyError as needed:
             if needed.script not in job.sought:
                 raise
-            # No other node has the text of a library.
+            # The other nodes were already asked for this script or library, and none has it.
             job.reply = NoScriptError().reply()
         except Exception as error:
             self._internal_error(error)

@@ -161,7 +161,7 @@ class Texts:
     """The texts that this node knows, by SHA1. It saves them in a file, and exchanges them with other nodes."""
 
     def __init__(self, *, turn: Turn, peers: Peers, is_copy: bool = False) -> None:
-        """A copy never writes the file."""
+        """With `is_copy`, the texts are never saved to the file."""
         self._turn, self._peers, self._is_copy = turn, peers, is_copy
         self._recent: dict[bytes, _Text] = {}
         self._recent_bytes = 0

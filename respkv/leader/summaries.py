@@ -55,7 +55,10 @@ def _digests_of(store: Store, homes: list[int]) -> list[int | None]:
 
 
 def _digest_of(store: Store, home: int, *, until: int) -> int | None:
-    """Return the digest of a home, or None. Pending changes are applied until only `until` are left in the store."""
+    """Return the XOR of the roots of a home's hash trees, or None if one of them is not up to date.
+
+    Pending changes are applied to the trees first, but only while the store has more than `until` of them.
+    """
     layout, digest = store.layout, 0
     for partition in range(home, home + (1 if home < layout.ring_size else layout.width)):
         root = store.current_root(partition, store.tree_changes.count() - until)

@@ -194,7 +194,7 @@ class DirectRows:
         for partition, key, record in copies:
             store_loading.warm(store, partition, key, record, memory_bytes_max=room_bytes)
             if key not in store.shards[partition]:
-                # `reloading` learns from this count that memory lacks a record.
+                # Count it as unloaded: `reloading` watches this counter to notice records that are only on disk.
                 self._statistics.unloaded_records_total += 1
         self.written_total += len(copies)
 

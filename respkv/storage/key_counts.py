@@ -268,7 +268,10 @@ class KeyCounts:
             self.cold_reapable.add(partition, key, record)
 
     def _expect_dropped(self, partition: int, key: bytes, record: bytes, *, not_before_ms: int) -> None:
-        """Count and schedule a timed record that is only on disk. An overdue one may wait for a replica instead."""
+        """Count an expiring record that is only on disk, and schedule its removal.
+
+        An expired collection is not scheduled while its partition waits for a replica that is down.
+        """
         is_overdue = self.overdue.covers(key, record)
         self._count_cold(partition, traits(record), 1, is_overdue=is_overdue)
         if is_overdue:

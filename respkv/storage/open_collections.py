@@ -161,7 +161,10 @@ class OpenCollections:
             self._unmeasured_caches[key] = None
 
     def _check_removals(self, key: bytes, collection: Collection) -> None:
-        """Update `lagging`. A repair has many deltas, so all removals are checked only if that may end the lag."""
+        """Keep a key in `lagging` while it remembers too many removals of elements that have not arrived.
+
+        A repair merges many deltas. So a sample is checked first, and all removals only if the lag may be over.
+        """
         if 0 < self._removals_max < len(collection.gone):
             if key in self.lagging and _estimate_unseen(collection, self.lagging[key]) > self._removals_max:
                 return

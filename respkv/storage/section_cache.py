@@ -115,7 +115,10 @@ class SectionCache(Account):
         return packed
 
     def end_turn(self, *, bytes_max: int, is_behind: bool) -> None:
-        """Set the limits of the next turn. 0 bytes is no limit."""
+        """Reset the read budget for the next turn, and set the size of the cache (0 means no limit).
+
+        With `is_behind` the budget counts as spent, so requests for large collections wait.
+        """
         self.bytes_max, self._reads_count, self._read_s = bytes_max, 0, 0.0
         self.is_behind = self.is_spent = is_behind
 

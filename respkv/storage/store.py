@@ -423,9 +423,9 @@ class Store:
         self.dirty.add(partition, key)
 
     def needs_new_actor(self, partition: int) -> bool:
-        """Return whether this node has dropped records of a partition that showed what its actor had written.
+        """Return whether this node must write siblings as a new actor, because it has dropped records of a partition.
 
-        If so, it must write siblings as a new actor. A result of True resets the state for all partitions.
+        Only those records showed what its present actor had written. A result of True resets this for all partitions.
         """
         if not self._partitions_dropped or partition not in self._partitions_dropped:
             return False

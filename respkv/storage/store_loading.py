@@ -144,7 +144,7 @@ def _survey_root(store: Store, partition: int, key: bytes, root: bytes, *, memor
     if root < store.flush_stamps[partition]:
         store.drop_root(partition, key)
     elif _is_partly_flushed(store, partition, root):
-        # Its identity for the hash tree depends on what is left of it.
+        # Load the collection, because its hash in the tree depends on which elements the flush has left.
         _load_root(store, partition, key, root)
     else:
         store.count_row(partition, key, identity(root), memory_bytes_max=memory_bytes_max, keeps_dead=False)

@@ -295,7 +295,7 @@ class Cells(Directory):
             self._shrink(is_empty=not section.count)
 
     def _shrink(self, *, is_empty: bool) -> None:
-        """After a removal from divided cells: delete the owned section if it is empty, and join if little is left."""
+        """After a removal, delete the changed section if it is empty, and join all sections if few cells are left."""
         if is_empty:
             self.delete()
         if self.count <= CELLS_MAX // 4 and self.size_bytes <= UNDIVIDED_BYTES_MAX // 4:

@@ -79,7 +79,7 @@ class List(OrderedPart):
         return values
 
     def find(self, value: bytes, *, left: bool, matches_max: int, elements_max: int = 0) -> list[tuple[int, bytes]]:
-        """Return (index, place) of the elements with this value, searching from one end. A limit of 0 means none."""
+        """Return (index, place) of the elements with this value, searching from one end. 0 means no limit."""
         last, size = len(self.cells) - 1, VERSION_BYTES + len(value)
         elements_max = elements_max or last + 1
         found: list[tuple[int, bytes]] = []

@@ -99,7 +99,7 @@ _NOTHING: Final = _encode(({}, []))
 
 
 class SeenVersions(msgspec.Struct, array_like=True):
-    """What B has seen of a collection."""
+    """The versions of a collection that the answering replica (B) has seen."""
 
     identity: bytes
     gone: list[
@@ -262,7 +262,7 @@ class _Pending:
 
     @property
     def has_new_actor(self) -> bool:
-        """Whether the copy gets writes that the other one has not seen (rule 2 of `comparison`)."""
+        """Whether the removals need deltas of their own, under a new actor that the other copy has not seen."""
         return len(self._removals) > 0
 
     def make_room(self) -> Generator[Step, Any, None]:

@@ -164,7 +164,7 @@ def offer_of(difference: Difference, record: bytes, *, gives: bool = True) -> Of
     """
     if is_plain(record) and record_hash(difference.key, record) != difference.mine:
         return None
-    # Of two plain records, B can rarely use the one with the lower stamp: see `still_differs`.
+    # A plain record with a lower stamp than B's is not sent, because it usually loses. `still_differs` finds the rest.
     is_useful = gives and record and (not is_plain(record) or newest_stamp_of(record) >= difference.their_stamp)
     return Offer(difference.key, record if is_useful else ABSENT, difference.theirs)
 

@@ -340,7 +340,7 @@ class AntiEntropy:
             if not exchange.failure:
                 if partition is None and exchange.gives:
                     pair.compared_from = began
-                # What was missed during the exchange remains to be repaired.
+                # The pair stays urgent after a one-way or partial exchange, or if a node has returned meanwhile.
                 pair.is_urgent = not exchange.gives or (
                     pair.is_urgent and (partition is not None or pair.returns != returns)
                 )

@@ -174,7 +174,7 @@ class Handoff:
         return min((self._flow(owner).wake_at for owner in self._owners()), default=math.inf)
 
     def _owners(self) -> list[NodeId]:
-        """Return the owners whose hints can be delivered or passed on."""
+        """Return the nodes for which hints can be delivered now, or reassigned to other replicas."""
         far = self._far_members
         live = {far[node] for node in self.usable if node in far} if far else set()
         return [

@@ -304,12 +304,12 @@ class Shortening:
 
 
 def _context_only(record: bytes) -> bytes:
-    """Return an identity that tells what a copy has seen, without the value of a string."""
+    """Return a record header that has only the causal context of `record`: no expiry and no value."""
     return identity_of(context_of(record), NO_EXPIRY, 0) if record else ABSENT
 
 
 def _steps(fold_candidates: dict[bytes, set[Place]], size: int) -> Iterator[dict[bytes, list[Place]]]:
-    """Divide the work into small steps."""
+    """Split the candidates into batches of `size` items. Each key and each of its cells counts as one item."""
     work = ((key, place) for key, places in fold_candidates.items() for place in [None, *sorted(places)])
     while items := list(islice(work, size)):
         step: dict[bytes, list[Place]] = {}

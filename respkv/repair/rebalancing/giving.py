@@ -1,4 +1,4 @@
-"""Give records to a replica that is to keep them, because this node is about to drop its own copies. Pure."""
+"""Send records to a replica before this node deletes its own copies of them. Pure."""
 
 from __future__ import annotations
 

@@ -126,7 +126,7 @@ class Downtime:
         )
 
     def _cut_off(self) -> set[NodeId]:
-        """Return the members of the regions in which this node reaches fewer than half of the holders of data."""
+        """Return the members of the regions in which fewer than half of the nodes with data are reachable."""
         ring, usable = self._local.cluster.ring, self._local.live.usable()
         regions = [ring.members_in(name) for name in ring.regions if ring.has_regions]
         return {

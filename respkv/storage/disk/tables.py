@@ -69,8 +69,8 @@ _BUFFER_FULL_RATIO: Final = 0.8
 the last block."""
 _BUFFER_BYTES_PER_ROW: Final = 64
 _LOG_FILE_BYTES_MAX: Final = 1 << 20
-# A file with this share of deletions is compacted, which frees its space. Changes of large collections delete one row
-# for each that they write, and must stay below it.
+# A file with this fraction of deletions is compacted, which frees its space. It must exceed one half, because ordinary
+# changes of large collections delete one row for each row that they write.
 _DELETIONS_RATIO: Final = 0.6
 # RocksDB's default: 25 files of a level.
 _COMPACTION_BYTES_MAX: Final = 25 * (64 << 20)
