@@ -160,6 +160,8 @@ def _problem_of(node: Node) -> str:
         return "has yet to copy its data from the other replicas"
     if node.survey_percent_left:
         return f"has yet to count {node.survey_percent_left} % of its keys"
+    if node.refuses_writes:
+        return f"stores no writes: {node.refuses_writes}"
     if node.hints_held_for:
         return f"has yet to receive {node.hints_held_for} hints"
     return "has missed writes, and waits for anti-entropy or `respkv repair`" if node.behind else ""

@@ -39,6 +39,11 @@ def test_the_wait_ends_only_when_a_restarted_node_has_all_writes(tmp_path, capsy
         wait_until("it is found to be behind", is_behind)
         assert respkv("repair", "-p", first.port) == 0
 
+        # Without writes, a full disk leaves no hints. Stopping another node would still cost the write quorum.
+        assert first.ask("CONFIG", "SET", "min-free-disk", "1000000gb") == b"OK"
+        wait_until("the disk counts as full", lambda: f"node {first.id[:8]} stores no writes" in wait(third, 0)[1])
+        assert first.ask("CONFIG", "SET", "min-free-disk", "0") == b"OK"
+
         assert second.ask("CONFIG", "SET", "requirepass", "other") == b"OK"
         code, text = wait(third, PATIENCE_S)
         assert (code, text.splitlines()[-1]) == (0, "ready: the next node may be restarted")
