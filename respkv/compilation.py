@@ -54,7 +54,7 @@ _HOT_BY_PACKAGE: Final = {
     "storage.disk": "log tables",
     "search": "arguments effort documents query_reader query_stop_words query_words query_filters "
     "query_groups query_dialect_1 query_parser requests selection ranking replies",
-    "cluster": "clocks detector liveness reconcile gossip live_nodes members",
+    "cluster": "clocks detector liveness fitness reconcile gossip live_nodes members",
     "regions": "entrance",
     "coordinator": "routes route_table tallies batches request_stats rpc comparisons confirmations deadlines "
     "fallbacks replica reads writes operations read_repairs coordinator relay",
@@ -84,7 +84,7 @@ _HOT_BY_PACKAGE: Final = {
     "commands.strings": "counters basic",
     "node.clients": "script_pipelines schedule offered redirects command_stats shortcuts session transaction dispatch "
     "transaction_pipelines admission client_writes",
-    "node.membership": "topology clock_watch",
+    "node.membership": "topology clock_watch probation",
     "node.peers": "sifting late_calls lost_answers rpc_server frame_handlers",
     "node.upkeep": "expiry caches eviction unloading persistence cron",
     "node": "turns wiring node",

@@ -12,7 +12,9 @@
 `ranks`       the published order in which replicas lead a database after a failover
 `gossip`      `Membership`: exchanges messages with other nodes and knows the state of each
 `liveness`    turns evidence about each peer into its state
-`detector`    the rules for that: phi accrual for silence, and faster rules for refused connections
+`detector`    the rules for that: phi accrual for silence, overdue answers, and refused connections
+`fitness`     which members are unfit to lead, and what is wrong with them
+`verdicts`    the rules for that: whose complaints make a node unfit
 `reconcile`   compares what two nodes know about members, and sends what one of them lacks
 `messages`    the format of gossip messages, and their limits
 `members`     what is known about each member: address, incarnation, heartbeat and published values

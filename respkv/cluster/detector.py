@@ -6,13 +6,15 @@ is up, SUSPECT or DOWN.
 Rule 1: only this file turns evidence into a verdict.
 Rule 2: silence makes a peer DOWN slowly, compared with its own rhythm. A port that refuses connections does so quickly.
 Rule 3: time in which this node itself did not run does not count as silence.
+Rule 4: only an answer proves that a peer and both connections to it work. While one is overdue, the peer is SUSPECT
+whatever else arrives from it, this node complains about it (see `fitness`), and the link is soon dialled again.
 
 There are two kinds of silence. While a peer's frames arrive, or another node passes on newer heartbeats of it, the peer
 is alive. If only the heartbeats arrive, this node cannot hear the peer itself: the peer becomes SUSPECT and its link is
 dialled again.
 
-A peer that waits for its disk in one long turn only sends `frames.BUSY`. It becomes SUSPECT, so that requests avoid it,
-but it keeps its links and goes on to lead its keys.
+A peer that works or waits for its disk in one long turn only sends `frames.BUSY`. It becomes SUSPECT, so that requests
+avoid it, but it keeps its links and goes on to lead its keys.
 
 Sources: Hayashibara et al., "The phi accrual failure detector" (SRDS 2004), for the level of suspicion. Das et al.,
 "SWIM" (DSN 2002), for SUSPECT before DOWN and for evidence from other nodes. Dadgar et al., "Lifeguard" (DSN-W 2018),
@@ -21,6 +23,7 @@ for longer deadlines after a node was slow itself.
 
 from __future__ import annotations
 
+import enum
 import math
 from collections import deque
 from typing import Final
@@ -58,25 +61,54 @@ SLACK_MAX_S = 3.0
 """After this node did not run for a while, all deadlines are extended by that time, up to this maximum (the local
 health of Lifeguard)."""
 SLACK_HALF_LIFE_S = 5.0
+BUSY: Final = "is busy with a long command, or waits for its disk"
 BUSY_INTERVAL_S: Final = 0.2
-"""How often a node that reads from its disk in one long turn tells its peers that it is alive."""
+"""How often a node that is in one long turn tells its peers that it is alive."""
 BUSY_MAX_S: Final = 60.0
 """After so long in one turn, a peer counts as silent. Otherwise one command could block all its keys for hours."""
+PATIENCE_MIN = 2.5
+"""In beats: no answer is overdue sooner. By default this equals the other limit, half of `request-timeout`."""
+PHI_DEFAULT = 8
+"""A higher `phi-threshold` extends the patience in proportion."""
+# In units of the patience:
+WAIT_LONG, WAITS_WINDOW = 0.3, 6.0
+"""A wait for an answer is long after `WAIT_LONG`. The share of rounds with a long wait is averaged over the window."""
+SLOW_SHARE, OUTLIER_RATIO = 0.25, 4.0
+"""A peer is slow if this share of the rounds finds a long wait, and that is so many times the share of the quickest
+peer. On a busy machine all peers are slow, and none stands out."""
 NEVER: Final = -math.inf
+
+
+class Symptom(enum.Enum):
+    """Why a node complains about a peer. The numbers are sent to other nodes."""
+
+    SILENT = 1
+    UNLINKED = 2
+    SLOW = 3
+
+    @staticmethod
+    def of(number: int) -> Symptom:
+        """Return the symptom with a number. Those of later releases count as silence."""
+        return Symptom(number) if 1 <= number <= len(Symptom) else Symptom.SILENT
 
 
 class Health:
     """What this node knows about one peer. All times are of this node's monotonic clock."""
 
     __slots__ = (
+        "answered_at",
+        "asked",
         "busy_at",
+        "confirmed_at",
         "distance_s",
         "down_heartbeat",
         "heard_at",
         "intervals_s",
         "late_at",
         "link_open",
+        "long_waits_share",
         "news_at",
+        "opened_at",
         "refused_at",
         "sampled_at",
     )
@@ -89,6 +121,11 @@ class Health:
         self.late_at = NEVER  # the first late answer since the last frame
         self.refused_at = NEVER  # the first refused connection since the link closed
         self.link_open = False
+        self.opened_at = NEVER  # when the link last opened
+        self.asked: list[tuple[int, float]] = []  # (wall clock, time) of the digests that are not answered yet
+        self.answered_at = NEVER  # the last answer to any request
+        self.confirmed_at = NEVER  # when the last digest was sent that the peer has answered
+        self.long_waits_share = 0.0
         self.distance_s = 0.0  # the round trip to a far peer
         self.down_heartbeat = 0  # the last one before the peer went DOWN; only clearly later ones revive it
         self.intervals_s: deque[float] = deque(maxlen=WINDOW_LEN)  # between signs of life
@@ -100,9 +137,22 @@ class Health:
         """Return for how long nothing has arrived from the peer itself."""
         return now - max(self.heard_at, self.busy_at)
 
+    def waiting_since(self) -> float:
+        """Return since when this node has waited without any answer. Infinity if it does not wait."""
+        return max(self.asked[0][1], self.answered_at, self.busy_at) if self.asked else math.inf
+
+    def is_watched(self) -> bool:
+        """Return whether the peer should get a digest in each round, because its answers are or were late."""
+        return self.long_waits_share >= SLOW_SHARE / OUTLIER_RATIO**2
+
+    def is_busy(self) -> bool:
+        """Return whether the peer is in a long turn."""
+        return self.busy_at > self.heard_at
+
     def forgive(self, *, since: float, seconds: float) -> None:
         """Do not count the time since then, in which this node did not run, as silence."""
-        for name in ("heard_at", "news_at", "busy_at", "sampled_at", "late_at", "refused_at"):
+        self.asked = [(wall_ms, at + seconds if at <= since else at) for wall_ms, at in self.asked]
+        for name in ("heard_at", "news_at", "busy_at", "sampled_at", "late_at", "refused_at", "answered_at"):
             at = getattr(self, name)
             if at <= since:
                 setattr(self, name, at + seconds)
@@ -124,6 +174,8 @@ class Detector:
         interval_s = self._interval_s = settings.gossip_interval / 1000
         beat_s = self._beat_s = max(interval_s, BEAT_MIN_S)
         self._phi_down = float(settings.phi_threshold)
+        patience_s = max(settings.request_timeout / 2000, PATIENCE_MIN * beat_s)
+        self._patience_s = patience_s * max(self._phi_down / PHI_DEFAULT, 1.0)
         rounds = 1 if settings.membership_protocol == "broadcast" else math.ceil(max(peers_count, 1) / FANOUT_COUNT)
         # The longest time between two messages from this node to the same peer.
         direct_interval_s = rounds * interval_s
@@ -155,6 +207,32 @@ class Detector:
             # A gap longer than the detector tolerates was an outage, and not part of the rhythm.
             health.intervals_s.append(min(latest - health.sampled_at, (MEAN_MAX + 2 * DEVIATION_MAX) * self._beat_s))
             health.sampled_at = latest
+
+    def sample_wait(self, health: Health, *, now: float) -> None:
+        """Record whether this round finds a long wait for an answer."""
+        allowed_s = WAIT_LONG * self._patience_s + self.slack_s(now) + 2 * health.distance_s
+        is_long = now - health.waiting_since() >= allowed_s and not health.is_busy()
+        weight = self._interval_s / (WAITS_WINDOW * self._patience_s)
+        health.long_waits_share += weight * (float(is_long) - health.long_waits_share)
+
+    def patience_s(self, health: Health, *, now: float) -> float:
+        """Return how long a peer may take to answer.
+
+        A busy peer gets longer, because it cannot send a sign of life from within a single call of a library.
+        """
+        own_s = max(self._patience_s, SILENCE_MIN * self._beat_s) if health.is_busy() else self._patience_s
+        return own_s + self.slack_s(now) + 2 * health.distance_s
+
+    def overdue_at(self, health: Health, *, now: float) -> float:
+        """Return when an answer is overdue (rule 4). Infinity if none is awaited."""
+        return health.waiting_since() + self.patience_s(health, now=now) if health.asked else math.inf
+
+    def symptom(self, health: Health, *, now: float, quickest_share: float) -> Symptom | None:
+        """Return what to complain about. `quickest_share` is the lowest `long_waits_share` of all reachable peers."""
+        if now >= self.overdue_at(health, now=now):
+            return Symptom.SILENT if health.link_open else Symptom.UNLINKED
+        is_slow = health.long_waits_share >= max(SLOW_SHARE, OUTLIER_RATIO * quickest_share)
+        return Symptom.SLOW if is_slow else None
 
     def phi(self, health: Health, *, silence_s: float) -> float:
         """Return -log10 of the probability that a living peer is silent for this long."""
@@ -193,8 +271,14 @@ class Detector:
         return health.direct_silence_s(now) - self.slack_s(now) >= self._mute_after_s
 
     def is_mute(self, health: Health, *, now: float) -> bool:
-        """Return whether an open link has been silent for so long that it should be dialled again."""
-        return health.link_open and health.direct_silence_s(now) - self.slack_s(now) >= self._redial_after_s
+        """Return whether an open link has brought no frame, or no answer, for so long that it should be redialled."""
+        if not health.link_open:
+            return False
+        now -= self.slack_s(now)
+        unanswered_s = now - max(health.waiting_since(), health.opened_at)
+        return health.direct_silence_s(now) >= self._redial_after_s or unanswered_s >= max(
+            self._redial_after_s, self._patience_s + 2 * health.distance_s
+        )
 
     def is_revived(self, health: Health, *, heartbeat: int) -> bool:
         """Return whether a heartbeat that another node has passed on shows that a peer has lived after it went DOWN."""
@@ -218,12 +302,14 @@ class Detector:
         if phi >= PHI_SUSPECT:
             return MemberState.SUSPECT, f"silent for {health.silence_s(now):.1f} s, phi {phi:.1f}"
         direct, is_late = now - slack - health.heard_at, self.is_late(health, now=now)
-        if health.busy_at > health.heard_at and (is_late or direct >= self._mute_after_s):
-            return MemberState.SUSPECT, "waits for its disk"
+        if health.is_busy() and (is_late or direct >= self._mute_after_s):
+            return MemberState.SUSPECT, BUSY
         if is_late:
             return MemberState.SUSPECT, "answers are late"
         if direct >= self._mute_after_s:
             return MemberState.SUSPECT, f"heard through others only for {direct:.1f} s"
+        if now >= self.overdue_at(health, now=now):
+            return MemberState.SUSPECT, "does not answer"
         return MemberState.UP, "heard"
 
     def _conviction(self, health: Health, *, state: MemberState, now: float, confirmations: int, phi: float) -> str:

@@ -5,7 +5,8 @@ reads the states and values of all members here.
 
 Rule 1: arrivals come first. The caller reports the frames, links and messages of a turn before it calls `tick`. So a
 node that was paused handles the waiting messages before it suspects anyone.
-Rule 2: this file sends messages, `liveness` decides about states, and `reconcile` compares what nodes know.
+Rule 2: this file sends messages, `liveness` decides about states, `fitness` about who may lead, and
+`reconcile` compares what nodes know.
 
 Each round speaks to a few peers in shuffled round-robin order (SWIM, section 4.3), which limits the time between two
 messages to the same peer, and also to peers that have been silent for long. With `membership-protocol broadcast`, it
@@ -19,6 +20,7 @@ from collections.abc import Container, Mapping, Sequence
 
 from respkv.cluster.clocks import PEERS_MIN, PeerClocks
 from respkv.cluster.detector import FANOUT_COUNT, NEVER, Detector
+from respkv.cluster.fitness import Fitness
 from respkv.cluster.liveness import ROUND_TRIPS_LEN, Liveness, Peer
 from respkv.cluster.members import (
     APPLICATION_KEY_LEN_MAX,
@@ -64,6 +66,8 @@ class Membership:
         self._detector = Detector(settings)
         liveness = self._liveness = Liveness(me.node, self._detector)
         self._peers: Mapping[NodeId, Peer] = liveness.peers
+        self.fitness = Fitness(own, self._members, liveness.peers)
+        self.fitness.use_members({})
         self._clocks = PeerClocks()
         self._wall_offset_ms = generation - now * 1000.0
         self._gossip_due = now
@@ -77,7 +81,7 @@ class Membership:
         self.statistics = liveness.statistics
         self.far_peers = liveness.far_peers
         # These belong to the caller as well. `heard` runs once per frame, so it should not cost a second call.
-        self.heard, self.late_answer = liveness.heard, liveness.late_answer
+        self.heard, self.answered, self.late_answer = liveness.heard, liveness.answered, liveness.late_answer
         self.changes, self.mute_links = liveness.changes, liveness.mute_links
         self.up, self.prompt, self.phi = liveness.up, liveness.prompt, liveness.phi
 
@@ -101,14 +105,33 @@ class Membership:
         if now < self._gossip_due:
             if now >= self._liveness.check_due:
                 self._liveness.check(now, sample=False)
+                self.review(now)
             targets = [self._peers[node] for node in self._greetings]
         else:
             self._gossip_due = now + self._until_round_ms(wall_ms) / 1000
             self._me.heartbeat += 1
             self._liveness.check(now, sample=True)
+            self.review(now)
             targets = self._targets(now)
         self._greetings.clear()
         return self._round(targets, now) if targets else []
+
+    def review(self, now: float) -> None:
+        """Decide again who is unfit. Afterwards `fitness.has_news` says whether to send `news`."""
+        if probed := self.fitness.review(self._liveness.complaints(now), now):
+            self.greet(probed, now)
+
+    def news(self, now: float, *, only: NodeId = "") -> list[tuple[NodeId, bytes]]:
+        """Return messages with this node's report on fitness: for all linked peers, or for one whose link is new."""
+        report = self.fitness.report() if only else self.fitness.take_news()
+        if report is None:
+            return []
+        message = Deltas(self._wall_ms(now), [], report)
+        return [self._send(node, message) for node in ([only] if only else sorted(self.links)) if node in self._peers]
+
+    def awaiting_verdict(self, now: float) -> frozenset[NodeId]:
+        """Return the peers to which the link has just closed. Until they are unfit, they may still lead their keys."""
+        return frozenset([node for node in self._liveness.newly_unlinked(now) if self.fitness.may_be_convicted(node)])
 
     def _until_round_ms(self, wall_ms: int) -> int:
         """Return the time until the next round. In a small cluster that is at a multiple of the interval."""
@@ -146,6 +169,7 @@ class Membership:
         if node in self._peers:
             self._greetings.pop(node, None)
             self._liveness.link_closed(node, now, refused=refused)
+            self.review(now)
 
     def receive(self, source: NodeId, payload: bytes, now: float) -> list[tuple[NodeId, bytes]]:
         """Handle a message and return the answers. Raise `PeerProtocolError` if no node sends such a message."""
@@ -161,6 +185,8 @@ class Membership:
                 # Refute it: the next message carries a heartbeat that the accuser has not seen.
                 self.statistics.refutations_total += 1
                 self._me.heartbeat += 1
+        if isinstance(message, Reply):
+            self._liveness.digest_answered(source, wall_ms=message.digest_wall_ms, now=now)
         if isinstance(message, Reply) and 0 < message.digest_wall_ms <= self._wall_ms(now):
             self._liveness.measured(source, (self._wall_ms(now) - message.digest_wall_ms) / 1000)
         if not isinstance(message, Digest) and message.deltas:
@@ -168,6 +194,10 @@ class Membership:
         news = News()
         answer = self._answer(message, news, now)
         self._take_news(news, source, now)
+        report = None if isinstance(message, Reply) else message.report
+        is_new = report is not None and self.fitness.take_report(source, report)
+        if is_new or news.restarted or self.fitness.awaits_answers:
+            self.review(now)
         return [] if answer is None else [self._send(source, answer)]
 
     def _answer(self, message: Message, news: News, now: float) -> Message | None:
@@ -243,19 +273,19 @@ class Membership:
             if peer.link_open:
                 chosen[peer.member.node] = peer
         silent_since = now - self._detector.probe_after_s
-        silent = [
-            peer
-            for peer in linked
-            if (peer.heard_at <= silent_since or peer.late_at > peer.heard_at) and peer.member.node not in chosen
-        ]
-        return [*chosen.values(), *silent[:PROBES_MAX]]
+        others = [peer for peer in linked if peer.member.node not in chosen]
+        silent = [peer for peer in others if peer.heard_at <= silent_since or peer.late_at > peer.heard_at]
+        watched = [peer for peer in others if peer.is_watched() and peer not in silent]
+        watched.sort(key=lambda peer: peer.waiting_since())
+        return [*chosen.values(), *(silent + watched)[:PROBES_MAX]]
 
     def _round(self, targets: Sequence[Peer], now: float) -> list[tuple[NodeId, bytes]]:
-        payload = encode(
-            Digest(self._wall_ms(now), self._reconciler.digest(self._rng), self._liveness.accusations(now))
-        )
-        for _ in targets:
+        wall_ms, liveness = self._wall_ms(now), self._liveness
+        entries = self._reconciler.digest(self._rng)
+        payload = encode(Digest(wall_ms, entries, liveness.accusations(now), self.fitness.report()))
+        for peer in targets:
             self._traffic.sent(len(payload))
+            liveness.digest_sent(peer, wall_ms=wall_ms, now=now)
         return [(peer.member.node, payload) for peer in targets]
 
     def _send(self, target: NodeId, message: Message) -> tuple[NodeId, bytes]:
@@ -303,7 +333,12 @@ class Membership:
         return None if member is None else member.application.get(key)
 
     def use_members(
-        self, zones: Mapping[NodeId, str], now: float, *, known: Sequence[MemberAddress] = ()
+        self,
+        zones: Mapping[NodeId, str],
+        now: float,
+        *,
+        known: Sequence[MemberAddress] = (),
+        regions: Mapping[NodeId, str] | None = None,
     ) -> list[MemberAddress]:
         """Follow a change of the ring, and return the members that have left.
 
@@ -322,6 +357,7 @@ class Membership:
             if node in self.links:
                 self.link_opened(node, now)
         self._reconciler.use_members(self._members.values())
+        self.fitness.use_members(regions or {})
         self._detector.apply_settings(self._settings, peers_count=len(self._peers))
         self._rotation.clear()
         return [member.address for member in left]

@@ -3,7 +3,7 @@
 `Liveness` collects the evidence about each peer, such as frames and links that open or close. It keeps the peer's state
 up to date with the verdicts of `detector`.
 
-Rule 1: `heard` runs once per frame. It stays at one lookup, one assignment and one comparison.
+Rule 1: `heard` and `answered` run once per frame. They stay at one lookup, one assignment and one comparison.
 Rule 2: a peer stays until it leaves the ring. The first sign of life ends DOWN.
 Rule 3: a node suspects a peer only on its own evidence. Other nodes can only speed up or refute the suspicion.
 """
@@ -14,7 +14,7 @@ import math
 from collections import deque
 from collections.abc import Sequence
 
-from respkv.cluster.detector import BUSY_MAX_S, NEVER, Detector, Health
+from respkv.cluster.detector import BUSY, BUSY_MAX_S, NEVER, Detector, Health, Symptom
 from respkv.cluster.members import Member, MembershipStatistics, MemberState
 from respkv.cluster.messages import ENTRIES_MAX, Accusation
 from respkv.ids import NodeId
@@ -30,13 +30,17 @@ ROUND_TRIPS_LEN = 64
 not far."""
 NEAR_S = 0.005
 """A shorter round trip needs no allowance."""
+ASKED_LEN = 32
+"""How many unanswered digests are remembered for each peer, besides the oldest."""
+COMPLAINT_S = 1.0
+"""A complaint outlasts its cause by this time, so that the complaints of several nodes overlap."""
 _REACHABLE = (MemberState.UP, MemberState.SUSPECT)
 
 
 class Peer(Health):
     """A member other than this node."""
 
-    __slots__ = ("accused", "accused_at", "member", "round_trips_s")
+    __slots__ = ("accused", "accused_at", "complained_at", "generation", "member", "round_trips_s", "symptom")
 
     def __init__(self, member: Member, *, now: float) -> None:
         super().__init__(now=now)
@@ -44,6 +48,16 @@ class Peer(Health):
         self.accused: frozenset[Accusation] = frozenset()
         self.accused_at = NEVER
         self.round_trips_s: deque[float] = deque(maxlen=ROUND_TRIPS_LEN)
+        self.generation = member.generation  # the process that the waits and the complaint are about
+        self.symptom = Symptom.SILENT
+        self.complained_at = NEVER
+
+    def follow_process(self) -> None:
+        """Hold nothing against a new process that its predecessor has failed to answer."""
+        if self.generation != self.member.generation:
+            self.generation = self.member.generation
+            self.asked.clear()
+            self.complained_at, self.long_waits_share = NEVER, 0.0
 
     def is_reachable(self) -> bool:
         return self.link_open and self.member.state in _REACHABLE
@@ -60,6 +74,8 @@ class Liveness:
         self.far_peers: dict[NodeId, float] = {}
         """The round trip in seconds to each peer that is not near."""
         self._checked_at = NEVER
+        self._overdue_at = math.inf
+        """When the next answer is overdue, as of the last check."""
         self._changes: list[Change] = []
         self._suspects_len = 0
         self.revision = 0
@@ -84,10 +100,53 @@ class Liveness:
         state = peer.member.state
         if state is MemberState.UP:
             return
-        if peer.link_open:
+        if peer.link_open and now < self._detector.overdue_at(peer, now=now):
             self._move(peer, MemberState.UP, "heard")
         elif state is not MemberState.SUSPECT:
-            self._move(peer, MemberState.SUSPECT, "heard, but there is no link to it")
+            reason = "heard, but it does not answer" if peer.link_open else "heard, but there is no link to it"
+            self._move(peer, MemberState.SUSPECT, reason)
+
+    def answered(self, node: NodeId, now: float) -> None:
+        """Record the answer to any request. A peer that works through a backlog is late, but it has not failed."""
+        peer = self.peers.get(node)
+        if peer is not None:
+            peer.answered_at = now
+
+    def digest_sent(self, peer: Peer, *, wall_ms: int, now: float) -> None:
+        """Begin to wait for an answer. A peer that was never heard may still be starting, and owes none."""
+        if peer.member.state is not MemberState.UNKNOWN:
+            peer.asked.append((wall_ms, now))
+            del peer.asked[1:-ASKED_LEN]
+
+    def digest_answered(self, node: NodeId, *, wall_ms: int, now: float) -> None:
+        """Record the answer to the digest with this clock, or with 0 to any. Earlier digests were answered or lost."""
+        peer = self.peers[node]
+        peer.answered_at = now
+        for place in reversed(range(len(peer.asked))):
+            asked_ms, asked_at = peer.asked[place]
+            if asked_ms == wall_ms or not wall_ms:
+                peer.confirmed_at = asked_at
+                del peer.asked[: place + 1]
+                break
+        self.heard(node, now)
+
+    def complaints(self, now: float) -> dict[NodeId, Symptom]:
+        """Return the peers that do not answer in time, or did not a moment ago."""
+        return {
+            node: peer.symptom
+            for node, peer in self.peers.items()
+            if now - peer.complained_at < COMPLAINT_S and 0 < peer.generation == peer.member.generation
+        }
+
+    def newly_unlinked(self, now: float) -> list[NodeId]:
+        """Return the peers whose links have closed so recently that other nodes may not have noticed a failure yet."""
+        return [
+            node
+            for node, peer in self.peers.items()
+            if not peer.link_open
+            and peer.member.state is MemberState.SUSPECT
+            and 0 <= now - peer.waiting_since() < 2 * self._detector.patience_s(peer, now=now)
+        ]
 
     def heard_busy(self, node: NodeId, now: float) -> None:
         """Record that a peer is alive, but answers nothing before a long turn has ended."""
@@ -100,7 +159,7 @@ class Liveness:
         self.revision += 1
         peer.link_open = True
         peer.refused_at = NEVER
-        peer.heard_at = now
+        peer.heard_at = peer.opened_at = now
         # A peer that was never heard has no link to this node yet, so it cannot answer. It sends a greeting when it has
         # one.
         if peer.member.state is not MemberState.UNKNOWN:
@@ -109,6 +168,11 @@ class Liveness:
     def link_closed(self, node: NodeId, now: float, *, refused: bool) -> None:
         peer = self.peers[node]
         self.revision += 1
+        if peer.link_open and peer.member.state is not MemberState.UNKNOWN:
+            # If its process has died, all peers complain at once.
+            peer.follow_process()
+            peer.symptom, peer.complained_at = Symptom.UNLINKED, now
+            self.digest_sent(peer, wall_ms=0, now=now)
         peer.link_open = False
         if refused and peer.refused_at == NEVER:
             peer.refused_at = now
@@ -127,8 +191,7 @@ class Liveness:
         if peer.late_at <= peer.heard_at:
             peer.late_at = now
         elif peer.member.state is MemberState.UP and self._detector.is_late(peer, now=now):
-            is_busy = peer.busy_at > peer.heard_at
-            reason = "waits for its disk" if is_busy else "answers are late and nothing else is heard"
+            reason = BUSY if peer.is_busy() else "answers are late and nothing else is heard"
             self._move(peer, MemberState.SUSPECT, reason)
 
     def measured(self, node: NodeId, round_trip_s: float) -> None:
@@ -166,13 +229,15 @@ class Liveness:
 
     @property
     def check_due(self) -> float:
-        """When to judge suspects, infinity if there are none."""
-        return self._checked_at + CHECK_INTERVAL_S if self._suspects_len else math.inf
+        """When to judge suspects, or a peer whose answer becomes overdue. Infinity if there are none."""
+        return min(self._checked_at + CHECK_INTERVAL_S if self._suspects_len else math.inf, self._overdue_at)
 
     def check(self, now: float, *, sample: bool) -> None:
         """Judge every peer. `sample` is true once per round."""
-        self._checked_at = now
+        self._checked_at, self._overdue_at = now, math.inf
+        quickest = min([peer.long_waits_share for peer in self.peers.values() if peer.is_reachable()], default=0.0)
         for peer in self.peers.values():
+            self._check_answers(peer, now, sample=sample, quickest_share=quickest)
             state = peer.member.state
             if state is MemberState.DOWN:
                 continue
@@ -182,6 +247,19 @@ class Liveness:
             verdict, reason = self._detector.judge(peer, state=state, now=now, confirmations=confirmations)
             if verdict is not state:
                 self._move(peer, verdict, reason)
+
+    def _check_answers(self, peer: Peer, now: float, *, sample: bool, quickest_share: float) -> None:
+        detector = self._detector
+        peer.follow_process()
+        if not peer.link_open and not peer.asked:
+            # No digest can be sent, so none will be answered.
+            self.digest_sent(peer, wall_ms=0, now=now)
+        if sample:
+            detector.sample_wait(peer, now=now)
+        if (symptom := detector.symptom(peer, now=now, quickest_share=quickest_share)) is not None:
+            peer.symptom, peer.complained_at = symptom, now
+        if (overdue_at := detector.overdue_at(peer, now=now)) > now:
+            self._overdue_at = min(self._overdue_at, overdue_at)
 
     def _move(self, peer: Peer, state: MemberState, reason: str) -> None:
         member = peer.member

@@ -9,7 +9,8 @@ Rule 2: new fields are added at the end. Nodes skip fields that they do not know
     Reply     answers a digest: what the sender of the digest lacks, and requests for what this node lacks
     Deltas    answers the requests of a reply
 
-All messages carry the sender's wall clock. Most carry its accusations: the peers that it takes for dead.
+All messages carry the sender's wall clock. Most carry its accusations: the peers that it takes for dead. Digests and
+deltas also carry its `Report` on who is fit to lead.
 """
 
 from __future__ import annotations
@@ -37,6 +38,9 @@ DELTA_BYTES_SOFT_MAX = 48 * 1024
 GENERATION_MAX = 2**47
 """The year 6429. A greater generation is wrong, and there is still room above for the node to exceed it."""
 HEARTBEAT_MAX = 2**53
+TERM_MAX = 2**53
+FAULTS_MAX = 8
+FAULT_LEN_MAX = 200
 
 ShortId = Annotated[bytes, Meta(min_length=SHORT_ID_BYTES, max_length=SHORT_ID_BYTES)]
 FullId = Annotated[bytes, Meta(min_length=20, max_length=20)]
@@ -55,6 +59,11 @@ Entry = tuple[ShortId, Generation, Heartbeat, Heartbeat]
 Request = tuple[ShortId, Heartbeat]
 """(node, the state version that the asking node has; 0 requests everything)"""
 Accusation = tuple[ShortId, Generation]
+Complaint = tuple[ShortId, Generation, int]
+"""(node, generation, symptom)"""
+Term = tuple[ShortId, Generation, Annotated[int, Meta(ge=0, le=TERM_MAX)]]
+FaultKind = Annotated[str, Meta(max_length=APPLICATION_KEY_LEN_MAX, pattern="^[a-z_]+\\Z")]
+FaultText = Annotated[str, Meta(max_length=FAULT_LEN_MAX, pattern="^[ -~]+\\Z")]
 Item = tuple[Key, Heartbeat, int | float | Text]
 """(key, version, value)"""
 
@@ -81,12 +90,25 @@ class Delta(msgspec.Struct, array_like=True, frozen=True, gc=False):
 DeltaList = Annotated[list[Delta], Meta(max_length=ENTRIES_MAX)]
 
 
+class Report(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """What the sender knows about who is fit to lead (see `fitness`). Releases up to 0.7.0 send none."""
+
+    generation: Generation
+    serial: Heartbeat
+    """Grows with each change of the other fields."""
+    complaints: Annotated[list[Complaint], Meta(max_length=ENTRIES_MAX)]
+    terms: Annotated[list[Term], Meta(max_length=ENTRIES_MAX)]
+    faults: Annotated[dict[FaultKind, FaultText], Meta(max_length=FAULTS_MAX)]
+    """What the sender has found wrong with itself."""
+
+
 class Digest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
     """How new the sender's knowledge of each member is."""
 
     wall_ms: WallMs
     entries: Entries
     accusations: Accusations
+    report: Report | None = None
 
 
 class Reply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
@@ -103,10 +125,11 @@ class Reply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
 
 
 class Deltas(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
-    """The answer to the requests of a reply."""
+    """The answer to the requests of a reply, or news that must not wait for a round."""
 
     wall_ms: WallMs
     deltas: DeltaList
+    report: Report | None = None
 
 
 Message = Digest | Reply | Deltas

@@ -11,14 +11,11 @@ from __future__ import annotations
 
 import string
 from collections.abc import Collection, Iterable, Mapping
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple, Protocol
 
-from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
+from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX, ApplicationValue
 from respkv.databases import DATABASES, GROUPS
 from respkv.ids import NodeId
-
-if TYPE_CHECKING:
-    from respkv.cluster.gossip import Membership
 
 KEYS = "keys"
 """How many keys it holds copies of."""
@@ -136,6 +133,12 @@ GOSSIP_S = 5.0
 """All nodes learn a published value within this time."""
 
 
+class Published(Protocol):
+    """The values that all members have published, as `gossip.Membership` has them."""
+
+    def application_value(self, node: NodeId, key: str) -> ApplicationValue | None: ...
+
+
 class Archive(NamedTuple):
     """The state of a node's archive."""
 
@@ -193,7 +196,7 @@ def decode_unmet(unfinished: str) -> tuple[set[int], int]:
     return {number for number in range(DATABASES) if f"db{number}" in words}, next(filter(None, counts), [0])[0]
 
 
-def machines_of(membership: Membership, nodes: Iterable[NodeId]) -> dict[NodeId, str]:
+def machines_of(membership: Published, nodes: Iterable[NodeId]) -> dict[NodeId, str]:
     """Return the machines that these nodes have last published."""
     return {node: str(name) for node in nodes if (name := membership.application_value(node, MACHINE))}
 
@@ -291,7 +294,7 @@ def names(text: object, node: NodeId) -> bool:
     return isinstance(text, str) and (text == ALL or node[:ID_DIGITS] in text.split(","))
 
 
-def reached_by(others: Iterable[NodeId], nodes: Iterable[NodeId], *, membership: Membership) -> set[NodeId]:
+def reached_by(others: Iterable[NodeId], nodes: Iterable[NodeId], *, membership: Published) -> set[NodeId]:
     """Return the members of `nodes` that at least one of `others` can reach, according to gossip.
 
     A node in `others` that has published nothing yet is ignored.

@@ -82,7 +82,7 @@ class Reads:
         self.routes: list[Route] = []
         self._suspects: frozenset[NodeId] = frozenset()
         self._silent: frozenset[NodeId] = frozenset()
-        """The suspects that have let a version check time out since they became suspects."""
+        """The unfit nodes, and the suspects that have let a version check time out since they became suspects."""
         self.unequal: dict[bytes, Inequality] = {}
         """Large collections, and the replicas that hold something else than this node."""
 
@@ -91,7 +91,7 @@ class Reads:
 
     def use_routes(self, table: RouteTable) -> None:
         self.routes, self._suspects = table.routes, table.suspects
-        self._silent &= table.suspects
+        self._silent = self._silent & table.suspects | table.unfit
 
     # --- What clients ask for.
 

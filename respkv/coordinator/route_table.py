@@ -23,7 +23,8 @@ def _able_to_lead(replicas: tuple[NodeId, ...], view: View) -> list[NodeId]:
     """Return the live replicas that are fittest to lead, in their order."""
     usable = [node for node in replicas if node in view.usable]
     counting = [node for node in usable if node not in view.rebuilding]
-    return [node for node in counting if node not in view.refusing] or counting or usable
+    storing = [node for node in counting if node not in view.refusing]
+    return [node for node in storing if node not in view.unfit] or storing or counting or usable
 
 
 def ranked_partitions(ring: Ring, database: int) -> Sequence[int]:
@@ -144,7 +145,7 @@ class RouteTable:
         self._replica_count = ring.replica_count
         self.cluster_quorums = quorums(self._replica_count, None)._replace(regions=self._write_regions)
         """The quorums of databases that set none of their own. They are for reports; decisions use `quorums`."""
-        self.suspects = view.suspects
+        self.suspects, self.unfit = view.suspects, view.unfit
         self.sloppy = view.sloppy
         self.usable = view.usable - view.rebuilding
         """Nodes whose acknowledgements and answers count, in any region."""
@@ -180,10 +181,32 @@ class RouteTable:
         self.first_live: list[NodeId] = self._leaders(found, nowhere)
         """The first live primary of each partition. It leads commands that read before they write, and clients see it
         as the master."""
+        self.contested = self._contested()
         self.places = self.places_of(view.me)
         """For each partition the range of the stream IDs that this node makes (see `datatypes.types.entry_ids`)."""
         self.holds: list[bool] = ring.by_partition([each.holds for each in found], missing=False)
         """For each partition whether this node is one of its primaries."""
+
+    @property
+    def unresponsive(self) -> frozenset[NodeId]:
+        """The unfit nodes that do not answer this one. Nothing should wait for them."""
+        return self.unfit & self.suspects
+
+    def _contested(self) -> frozenset[int]:
+        """Return the partitions of available databases that this node leads only because a link has just closed."""
+        view = self._view
+        if not view.undecided:
+            return frozenset()
+        before = replace(view, usable=view.usable | view.undecided)
+        led = [each for each in self.ring.partitions if self.first_live[each] == view.me]
+        return frozenset(
+            partition
+            for partition in led
+            if not self.routes[partition].is_linearizable
+            and not view.undecided.isdisjoint(
+                self.by_rank(_able_to_lead(self._placements[partition].counting, before), partition)[:1]
+            )
+        )
 
     def _counts_only_near(self) -> bool:
         far = frozenset(self.far_members)

@@ -34,6 +34,10 @@ class View:
     refusing: frozenset[NodeId] = frozenset()
     """Nodes that store no writes, because their disks are full or stalled. They lead a key only if no other replica
     can."""
+    unfit: frozenset[NodeId] = frozenset()
+    """Nodes that lead a key only if no other replica can, because they have failed (see `cluster.fitness`)."""
+    undecided: frozenset[NodeId] = frozenset()
+    """Nodes to which the link has just closed. Other nodes may still see them as leaders."""
     abstaining: frozenset[tuple[NodeId, int]] = frozenset()
     """Nodes, each with a linearizable database that it leads only if no other replica can."""
     ranks: frozenset[tuple[NodeId, int, int]] = frozenset()
@@ -58,6 +62,7 @@ class View:
             self.rebuilding ^ former.rebuilding,
             self.stale ^ former.stale,
             self.refusing ^ former.refusing,
+            self.unfit ^ former.unfit,
             self.forgotten ^ former.forgotten,
             self.hint_holders,
             former.hint_holders,

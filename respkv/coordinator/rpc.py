@@ -22,9 +22,10 @@ from respkv.transport.turn import Turn
 
 OnAnswer = Callable[[NodeId, Any], None]
 
-TIMED_OUT: Final = QuorumTimeoutError(
+LEADER_TIMED_OUT: Final = QuorumTimeoutError(
     "the key's leader did not answer in time", outcome=Outcome.COMMAND_MAY_TAKE_EFFECT
-).reply()
+)
+TIMED_OUT: Final = LEADER_TIMED_OUT.reply()
 TOO_LATE: Final = QuorumTimeoutError(
     "the command was on its way for too long", outcome=Outcome.PRIMARY_DID_NOTHING
 ).reply()
@@ -132,6 +133,10 @@ class RpcClient:
     def on_peer_closed(self, peer: NodeId) -> None:
         """The link to a peer broke. Its answers are lost."""
         self._fail([sequence for sequence, pending in self._pending.items() if pending.node == peer])
+
+    def give_up_commands(self, peer: NodeId) -> None:
+        """Wait no longer for the commands that were sent to a peer, because another node leads their keys now."""
+        self._fail([sequence for sequence, each in self._pending.items() if each.node == peer and each.left])
 
     def on_requests_lost(self, peer: NodeId, *, until: float) -> None:
         """A link to a peer has opened. The RPCs that were made up to a time found none, and were never sent."""

@@ -47,7 +47,7 @@ from respkv.versions.records import is_well_formed
 PASSED_ON_TIMEOUTS: Final = 2
 """How long to wait for the answer to a command that was passed on."""
 WAIT_TIMEOUTS: Final = 2.5
-"""How long a command waits for a leader. By default another node leads three seconds after one has stopped."""
+"""How long a command waits for a leader. Without a verdict, another node leads three seconds after one has stopped."""
 ANSWER_TIMEOUTS: Final = 3
 """How long a command takes at most that had to wait for a leader."""
 NOT_KNOWN: Final = b"-ERR this node does not know the command that was passed on to it\r\n"
@@ -112,7 +112,8 @@ class Forwarding:
         # it back.
         if self.divert is not None and job.hops_count <= HOPS_MAX and self.divert(job, leader):
             return
-        if self._is_starting and self._awaits_regions(job):
+        is_contested = len(coordinator.table.contested) > 0 and job.partition in coordinator.table.contested
+        if is_contested or (self._is_starting and self._awaits_regions(job)):
             self._hold(job)
         elif leader == coordinator.me or job.hops_count >= HOPS_MAX:
             self.submit(job)

@@ -13,9 +13,10 @@ from itertools import takewhile
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import WriteBatch
 from respkv.coordinator.routes import Route
+from respkv.coordinator.rpc import LEADER_TIMED_OUT
 from respkv.errors import ClientError, Outcome, QuorumTimeoutError
 from respkv.keyspace.events import Event, Message
-from respkv.leader.jobs import NO_ITEMS, Job
+from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job
 from respkv.leader.summaries import EqualKeys
 from respkv.placement.layout import Layout
 from respkv.placement.ring import Ring
@@ -73,6 +74,7 @@ class CommandBatch:
 
     __slots__ = (
         "_doubtful",
+        "_fenced",
         "_layout",
         "_publish",
         "_writes_left",
@@ -95,14 +97,16 @@ class CommandBatch:
         layout: Layout,
         routes: list[Route],
         doubtful: set[bytes],
+        fenced: set[int],
         publish: Callable[[list[Event | Message]], None],
     ) -> None:
         """Take the commands that wait in some queues. All of them go to the same replicas.
 
-        `doubtful` has the keys of a write that is failing.
+        `doubtful` has the keys of a write that is failing, and `fenced` is that of the executor.
         """
         self._layout = layout
         self._doubtful = doubtful
+        self._fenced = fenced
         self._publish = publish
         self._writes_left = 1
         self.syncs_count = 0
@@ -164,6 +168,17 @@ class CommandBatch:
         self.keep_only([job for job in self.jobs if now < job.write_by])
         return late
 
+    def _is_fenced(self, job: Job) -> bool:
+        """Return whether another node leads a command's keys, and has not asked this one to be its deputy."""
+        return job.partition in self._fenced and job.hops_count <= HOPS_MAX
+
+    def take_fenced(self) -> list[Job]:
+        """Remove and return the commands that this node must not run. No version check may be in progress."""
+        fenced = [job for job in self.jobs if self._is_fenced(job)]
+        if fenced:
+            self.keep_only([job for job in self.jobs if not self._is_fenced(job)])
+        return fenced
+
     def keep_first(self, count: int) -> list[Job]:
         """Keep the first `count` commands, and return the others. No version check may be in progress."""
         self.jobs, others = self.jobs[:count], self.jobs[count:]
@@ -192,6 +207,7 @@ class CommandBatch:
                     layout=self._layout,
                     routes=self.routes,
                     doubtful=self._doubtful,
+                    fenced=self._fenced,
                     publish=self._publish,
                 )
             )
@@ -223,8 +239,11 @@ class CommandBatch:
     def written(self) -> None:
         """Note that a write has its quorum, and reply if it was the last one that the batch waited for.
 
-        A command still fails if an earlier write of one of its keys has missed its quorum.
+        A command still fails if an earlier write of one of its keys has missed its quorum. So does a write whose keys
+        another node has taken over meanwhile, because that node may have given the same result to another client.
         """
+        if self._fenced:
+            self._end([job for job in self.jobs if job.is_write and self._is_fenced(job)], LEADER_TIMED_OUT)
         if self._doubtful and (unsure := [job for job in self.jobs if not self._doubtful.isdisjoint(job.keys)]):
             error = QuorumTimeoutError(
                 "an earlier write of the key has too few copies", outcome=Outcome.LATER_WRITE_MAY_TAKE_EFFECT

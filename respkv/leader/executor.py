@@ -16,6 +16,8 @@ Rule 6: A replica that forwards a command (the sender) adds the identity of its 
 node has the same record and R is at most 2, the two are a read quorum, and no version check is sent. The sender must
 have answered a request of the last `FORWARDED_VERSION_S`. Otherwise the forwarded version may be old, or the replicas
 may no longer hear this node.
+Rule 7: While this node is unfit (see `cluster.fitness`), the partitions that others lead are *fenced*. Their commands
+are passed on if they have not run, and writes that have run get -TIMEOUT even if they reach their quorum.
 """
 
 from __future__ import annotations
@@ -147,6 +149,8 @@ class Executor(BatchRunner):
         """Whether the routes have changed, so that blocked commands may have another leader."""
         self._leaders: list[NodeId] = []
         """The leader of each partition."""
+        self.fenced: set[int] = set()
+        """See rule 7. Linearizable databases have ballots instead."""
         self.runner = self._build_runner(growing, taking, internal_error)
         self.waits = self.runner.waits
         self.fold_candidates = FoldCandidates()
@@ -213,6 +217,10 @@ class Executor(BatchRunner):
         """Call this before `Coordinator.use_routes`, because requests that are sent again there can run commands."""
         self._routes, self._leaders, self._epoch = table.routes, table.first_live, table.ring.epoch
         self._has_new_routes = True
+        self.fenced.clear()
+        if self._me in table.unfit:
+            others = [partition for partition in table.ring.partitions if not self._leads(partition)]
+            self.fenced.update([partition for partition in others if not table.routes[partition].is_linearizable])
         self._rules = self._rules_by_kind(has_regions=table.has_regions)
         self.keyspace.use_rules(self._rules[False])
         self._follow_consistency(table.ring)
@@ -386,6 +394,7 @@ class Executor(BatchRunner):
                 layout=self._store.layout,
                 routes=self._routes,
                 doubtful=self._writes.doubtful,
+                fenced=self.fenced,
                 publish=self.publish,
             )
             for kind in kinds
@@ -560,6 +569,8 @@ class Executor(BatchRunner):
             self.others.redirect(batch.jobs)
             return
         self._end_late(batch)
+        if self.fenced:
+            self.others.redirect(batch.take_fenced())
         known: Container[bytes] = ()
         if batch.equal_keys is not None and batch.routes is self._routes:
             known = batch.equal_keys

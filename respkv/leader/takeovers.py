@@ -53,10 +53,13 @@ class _Agreement:
         """When the first node became reachable again that does not agree with this node yet."""
 
     def use_leaders(self, leaders: Mapping[int, NodeId], view: View, now: float, *, without: frozenset[NodeId]) -> None:
-        usable, self._excluded = view.usable - without, without
+        """Follow the leaders of the partitions. Unfit nodes need not agree, because they may not answer."""
+        is_isolated = len(view.usable - without) < 2
+        self._excluded = without | view.unfit
+        usable = view.usable - self._excluded
         if leaders:
             self._membership.publish(self._name, zlib.crc32("".join([*leaders.values(), *sorted(usable)]).encode()))
-        led = frozenset(partition for partition, leader in leaders.items() if leader == view.me and len(usable) > 1)
+        led = frozenset(partition for partition, leader in leaders.items() if leader == view.me and not is_isolated)
         if led - self.led:
             self.dispute(led - self.led, now)
         if leaders and usable - self._usable and now >= self._returned_at + DISPUTE_MAX_S:

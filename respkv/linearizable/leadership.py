@@ -57,6 +57,8 @@ from respkv.versions.records import holds_value
 
 RESIGN: Final = RpcMethod("resign", argument=packed(int), answer=RAW)
 """The leader of a group answers OK once it has no batch under way, and has dropped its ballot."""
+RESIGN_TIMEOUTS, RESIGN_UNFIT_TIMEOUTS = 0.5, 0.1
+"""In units of `request-timeout`: how long a new leader waits for that answer of a fit node, and of an unfit one."""
 IDLE_S: Final = 0.05
 """How long a leader is idle before it proposes an empty write, or takes over without a client's command."""
 IDLE_ROUND_TRIPS: Final = 1.5
@@ -272,7 +274,8 @@ class _Leadership:
         local, acceptor, group = self._local, self._local.acceptor, self._group
         former = yield from local.when_loaded(acceptor.hidden_keys(group), lambda: node_of(acceptor.promise(group)))
         if former != local.me and former in local.table.usable - local.table.suspects:
-            yield RESIGN.to([former], group, timeout_s=local.coordinator.request_timeout_s / 2)
+            share = RESIGN_UNFIT_TIMEOUTS if former in local.table.unfit else RESIGN_TIMEOUTS
+            yield RESIGN.to([former], group, timeout_s=share * local.coordinator.request_timeout_s)
         highest = yield from local.when_loaded(acceptor.hidden_keys(group), lambda: acceptor.ballot(group))
         yield from self._learn(self.proposer.take_over(highest))
 

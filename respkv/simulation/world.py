@@ -196,6 +196,8 @@ class World:
                     return f"n{process.index} holds n{other.index} for {node.membership.state_of(other.me).value}"
                 if other is not process and node.live.lacks_data(other.me):
                     return f"n{process.index} has not heard that n{other.index} is complete"
+            if unfit := node.membership.fitness.unfit & {other.me for other in self.present}:
+                return f"n{process.index} holds n{self.index_of[min(unfit)]} for unfit"
             if node.rebuild.lacks_data or marked_nodes(node.cluster.config) & node.cluster.members:
                 return f"n{process.index} rebuilds, or knows of one that is to"
             if _doubts_clock(node):

@@ -21,6 +21,7 @@ class Turn:
     __slots__ = (
         "_saved_files",
         "backlog",
+        "control",
         "events",
         "frame_bytes_max",
         "held",
@@ -50,6 +51,8 @@ class Turn:
         self.log: list[tuple[int, bytes]] = []
         self.messages: dict[NodeId, list[bytes]] = {}
         """The packed messages of this turn's frame to each peer."""
+        self.control: list[tuple[NodeId, bytes]] = []
+        """(peer, payload) of the gossip that overtakes the data which waits for that peer."""
         self.backlog: dict[NodeId, int] = {}
         """Unsent bytes of links that have many. The links report them."""
         self.queued: dict[NodeId, int] = {}

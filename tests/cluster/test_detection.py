@@ -79,7 +79,7 @@ def test_a_node_that_pauses_for_two_seconds_stays_up(count: int, loss: float, di
     world.stop(0, 2.0)
     world.run(6.0)
     assert world.moves(MemberState.DOWN) == []
-    assert world.everybody_up()
+    world.let_all_answer()
 
 
 @pytest.mark.slow

@@ -230,7 +230,7 @@ def test_a_late_answer_makes_a_silent_peer_suspect_until_it_is_heard() -> None:
     assert machine.state_of(PEER) is MemberState.SUSPECT
     assert PEER in machine.up()
     assert PEER not in machine.prompt()
-    machine.heard(PEER, 0.5)
+    machine.heard(PEER, 0.45)
     assert machine.state_of(PEER) is MemberState.UP
     assert machine.statistics.late_answers_total == 2
 
@@ -303,11 +303,13 @@ def test_each_peer_gets_a_message_in_bounded_time_and_all_at_once_after_a_pause(
     spoken: list[set[str]] = []
     for step in range(1, 60):
         for peer in peers:
-            machine.heard(peer, step * 0.2)
+            machine.receive(peer, encode(Reply(EPOCH_MS, [], [], [], [])), step * 0.2)
         spoken.append({node for node, _ in machine.tick(step * 0.2, EPOCH_MS)})
     assert {len(nodes) for nodes in spoken} <= {0, 3}
     assert all(set[str]().union(*spoken[start : start + 14]) == set(peers) for start in range(40))
     assert len(machine.tick(14.0, EPOCH_MS)) == 19
+    for peer in peers:
+        machine.receive(peer, encode(Reply(EPOCH_MS, [], [], [], [])), 14.0)
     assert len(machine.tick(14.2, EPOCH_MS)) == 3
 
 

@@ -39,8 +39,17 @@ def make(*, count: int = 3) -> Membership:
     for address in seeds[1:]:
         machine.link_opened(address.node, 0.0)
     machine.receive(PEER, encode(Deltas(EPOCH_MS, deltas)), 0.0)
-    machine.tick(0.0, EPOCH_MS)
+    tick(machine, 0.0, answering=[address.node for address in seeds[1:]])
     return machine
+
+
+def tick(machine: Membership, now: float, *, answering: list[str]) -> set[str]:
+    """Run a round whose digests these nodes answer. Returns the nodes that were sent one."""
+    targets = [node for node, _ in machine.tick(now, EPOCH_MS)]
+    for node in targets:
+        if node in answering:
+            machine._liveness.digest_answered(node, wall_ms=0, now=now)
+    return set(targets)
 
 
 def run(machine: Membership, *, since: float, until: float, heard: list[str]) -> None:
@@ -49,7 +58,7 @@ def run(machine: Membership, *, since: float, until: float, heard: list[str]) ->
         now = step / 10
         for node in heard:
             machine.heard(node, now)
-        machine.tick(now, EPOCH_MS)
+        tick(machine, now, answering=heard)
 
 
 def accuse(machine: Membership, *, source: str, target: str, now: float) -> None:
@@ -110,8 +119,8 @@ def test_a_silent_peer_gets_a_message_in_every_round() -> None:
     for step in range(21, 41):
         for node in nodes[:-1]:
             machine.heard(node, step / 10)
-        messages = machine.tick(step / 10, EPOCH_MS)
-        assert not messages or quiet in {node for node, _ in messages}
+        targets = tick(machine, step / 10, answering=nodes[:-1])
+        assert not targets or quiet in targets
 
 
 def test_a_peer_with_a_late_answer_gets_a_message_before_it_is_suspected() -> None:
@@ -120,7 +129,10 @@ def test_a_peer_with_a_late_answer_gets_a_message_before_it_is_suspected() -> No
     nodes = [address_of(index).node for index in range(1, 20)]
     busy, stopped, *others = nodes
     run(machine, since=0.0, until=1.0, heard=nodes)
-    run(machine, since=1.0, until=1.5, heard=others)
+    for step in range(11, 16):
+        for node in others:
+            machine.heard(node, step / 10)
+        tick(machine, step / 10, answering=nodes)
     machine.changes()
     for step in range(16, 21):
         now = step / 10
@@ -128,8 +140,7 @@ def test_a_peer_with_a_late_answer_gets_a_message_before_it_is_suspected() -> No
             machine.heard(node, now)
         machine.late_answer(busy, now)
         machine.late_answer(stopped, now)
-        if busy in {node for node, _ in machine.tick(now, EPOCH_MS)}:
-            machine.heard(busy, now + 0.01)
+        tick(machine, now, answering=[busy, *others])
     assert [(node, state) for node, _, state, _ in machine.changes()] == [(stopped, MemberState.SUSPECT)]
 
 

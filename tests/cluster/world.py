@@ -139,10 +139,22 @@ class World:
     def everybody_up(self) -> bool:
         return all(self.states(p.index) == {MemberState.UP} for p in self.processes if p.is_alive)
 
+    def everybody_heard(self) -> bool:
+        """Return whether all nodes use each other. While messages are lost, some answers are always overdue."""
+        running = {process.address.node for process in self.processes if process.is_alive}
+        return all(process.machine.up() >= running for process in self.processes if process.is_alive)
+
+    def let_all_answer(self) -> None:
+        """Lose no message until all nodes are up."""
+        loss, self.loss = self.loss, 0.0
+        self.run_until(self.everybody_up, within_s=1.0)
+        self.loss = loss
+
     def settle(self) -> None:
         """Wait until all nodes are up and know each other's rhythm."""
-        self.run_until(self.everybody_up, within_s=5.0)
+        self.run_until(self.everybody_heard, within_s=5.0)
         self.run(6.0)
+        self.let_all_answer()
         for process in self.processes:
             process.history.clear()
 

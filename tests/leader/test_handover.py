@@ -321,8 +321,8 @@ def test_all_nodes_stop_promptly_and_answer_their_clients_first(nodes):
 
 @pytest.mark.slow
 def test_the_wait_has_a_limit_and_can_be_skipped():
-    """Nodes 1 and 2 do not hear each other, so the nodes never agree on the leaders."""
-    scene = Scene(nodes=3, directives={"shutdown-timeout": "4"})
+    """Nodes 1 and 2 do not hear each other, so nodes of an earlier release never agree on the leaders."""
+    scene = Scene(nodes=3, directives={"shutdown-timeout": "4"}, newest_format=7, first_format=7)
     scene.cut(*both_ways(1, 2), breaks=True)
     scene.run(6.0)
     assert 2.0 <= stop(scene, 0) <= 4.0

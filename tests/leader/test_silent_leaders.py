@@ -18,8 +18,10 @@ def test_commands_that_wait_for_their_leader_are_not_looked_at_one_by_one() -> N
     # commands wait.
     scene = Scene(nodes=3)
     key, forwarding = scene.key_of(primary=1), scene.node(0).forwarding
+    # Node 2 is stopped too, so that nobody confirms the complaint about the leader.
+    scene.process(2).stop(1.5)
     scene.cut(*both_ways(1, 0, 2))
-    scene.wait_until(lambda: scene.node(0).coordinator.table.suspects, step_s=0.05)
+    scene.wait_until(lambda: scene.process(1).me in scene.node(0).coordinator.table.suspects, step_s=0.05)
     waiting = scene.send(0, *[f"INCR {key}"] * 1000)
     scene.run(0.01)
     assert forwarding.next_due() < math.inf
@@ -82,7 +84,8 @@ def test_all_nodes_change_the_leader_at_once_when_its_disk_is_full_or_has_room_a
 
 def test_a_command_is_answered_within_three_timeouts_if_the_next_leader_is_silent_too() -> None:
     """The time that it has waited for the first leader counts."""
-    scene = Scene(nodes=3, directives={"request-timeout": "1000"})
+    # Nodes of an earlier release wait until the leader is down.
+    scene = Scene(nodes=3, directives={"request-timeout": "1000"}, newest_format=7, first_format=7)
     first, second, last = scene.replicas("n", scene.process(0).region)
     node, schedule = scene.node(last), scene.world.schedule
     scene.process(first).stop(60.0)

@@ -53,6 +53,6 @@ def test_a_long_read_makes_no_node_seem_dead(tmp_path):
 
         cluster.wait_ready()
         logs = "".join(node.log()[length:] for node, length in zip(cluster.nodes, lengths, strict=True))
-        assert " is suspect (was up): waits for its disk" in logs
+        assert " is suspect (was up): is busy with a long command, or waits for its disk" in logs
         assert " is down" not in logs
         assert "the link to it broke" not in logs

@@ -5,6 +5,7 @@
 `founding`     makes the first ring.
 `topology`     follows which nodes can be reached, and updates the routes.
 `handover`     lets only one leader at a time run commands while a node stops or starts.
+`probation`    decides when this node leads again after it was found unfit.
 `positions`    notices a directory that is older than what the other members remember of its node.
 `clock_watch`  compares clocks.
 """

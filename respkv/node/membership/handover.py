@@ -1,8 +1,8 @@
-"""Moves the lead of partitions away from a node that stops or steps down, and back to one that starts. Pure.
+"""Moves the lead of partitions away from a node that stops or steps down, and back to one that returns. Pure.
 
 Nodes learn of a new leader at different times. If both leaders ran commands meanwhile, two INCRs could return the same
 number. So the node that comes or goes holds the commands of its partitions for a moment, and decides alone when the new
-leader begins.
+leader begins. A node whose probation ends counts as one that starts.
 
 Rule 1: The new leader begins when the former one has no unfinished command, no write without its quorum, and no
 reserved key.
@@ -156,7 +156,7 @@ class Handover:
         able = [
             node for node in table.ring.placements[job.partition].counting if node != self._me and node in table.usable
         ]
-        able = table.by_rank(able, job.partition)
+        able = sorted(table.by_rank(able, job.partition), key=lambda node: node in table.unfit)
         former = next((node for node in able if not self._membership.application_value(node, published.REFUSES)), None)
         if former is None:
             self._forwarding.submit(job)
@@ -320,7 +320,7 @@ class Handover:
     # --- Other nodes.
 
     def _peers(self, *, everywhere: bool = False) -> list[NodeId]:
-        others = self._membership.up() - {self._me}
+        others = self._membership.up() - {self._me} - self._coordinator.table.unresponsive
         return sorted(others if everywhere else others - self._live.far_members())
 
     def _await_agreement(
@@ -337,7 +337,8 @@ class Handover:
             # In a region without a copy of the data, nobody leads anything.
             return []
         value, peers = self._membership.application_value, self._peers(everywhere=name == published.WORLD_LEADERS)
-        return [node for node in peers if value(node, name) != value(self._me, name)]
+        unfit = self._coordinator.table.unfit
+        return [node for node in peers if node not in unfit and value(node, name) != value(self._me, name)]
 
     def ask_peers(self, *, until: float, everywhere: bool) -> Generator[Step, Any, list[Unfinished | None]]:
         """Ask the live nodes of this region, or of all, what they have not finished. None: a node has not told.

@@ -9,6 +9,8 @@ Rule 3: A node that learns that a node stops, changes its rank, or begins or end
 leading, tells all others before it sends commands to the new leaders. Otherwise a new leader could pass the first
 commands of a pipeline back to the former one, and run later ones before them.
 Rule 4: Ranks count only while all live nodes read them. Otherwise a database would have two leaders.
+Rule 5: When a link closes, this node does not take the peer's keys over at once, because the peer may still lead them
+for all other nodes. Their commands wait until the peer is unfit or linked again, or no verdict can be expected.
 """
 
 from __future__ import annotations
@@ -103,6 +105,9 @@ class Topology:
         """The live nodes that have published that they lack data."""
         self._abstaining: frozenset[tuple[NodeId, int]] = frozenset()
         self._ranks: frozenset[tuple[NodeId, int, int]] = frozenset()
+        self._unfit: frozenset[NodeId] = frozenset()
+        self._undecided: frozenset[NodeId] = frozenset()
+        """The peers of rule 5."""
         self._revision = -1
         """The revision of the membership when the four sets above were last checked against gossip."""
         self._transition_hash = 0
@@ -116,6 +121,7 @@ class Topology:
 
     def link_opened(self, peer: NodeId) -> None:
         self._membership.link_opened(peer, self._turn.now)
+        self._post_gossip(self._membership.news(self._turn.now, only=peer))
         self._handoff.on_peer_opened(peer)
         self._is_recompute_due = True
 
@@ -129,6 +135,7 @@ class Topology:
             self.recompute()
             self._coordinator.on_peer_closed(peer)
             self._handoff.on_peer_closed(peer)
+        self.follow_fitness()
         # A node that has just started keeps its requests for the first link, and these were dropped, too.
         self._operations.rpc.on_peer_closed(peer)
 
@@ -146,9 +153,35 @@ class Topology:
             self.recompute()
         self._takeovers.look(now)
 
+    def follow_fitness(self) -> None:
+        """Tell all peers of a new complaint or verdict, and update the routes. Call it after `Membership.tick`."""
+        membership = self._membership
+        if membership.fitness.unfit != self._unfit or (
+            self._undecided and self._undecided != membership.awaiting_verdict(self._turn.now)
+        ):
+            self.recompute()
+        elif membership.fitness.has_news:
+            self._spread_fitness()
+
+    def _spread_fitness(self) -> None:
+        fitness = self._membership.fitness
+        if fitness.has_news:
+            self._post_gossip(self._membership.news(self._turn.now))
+        former, self._unfit = self._unfit, fitness.unfit
+        for node in sorted(former ^ fitness.unfit):
+            problem = fitness.problem_of(node) if node in fitness.unfit else None
+            text = "is fit to lead again" if problem is None else f"is unfit to lead: {problem.text}"
+            self._turn.events.append(("notice", f"node {node[:8]} {text}"))
+
     def on_gossip(self, peer: NodeId, sequence: int, body: bytes) -> None:
         """Handle a message of gossip. If it changes who can lead or be read, that applies to the next command."""
-        self._post_gossip(self._membership.receive(peer, body, self._turn.now))
+        answers = self._membership.receive(peer, body, self._turn.now)
+        if peer in self._turn.backlog:
+            # Behind a long value, the answer to a digest would be overdue.
+            self._turn.control += answers
+        else:
+            self._post_gossip(answers)
+        self.follow_fitness()
         revision = self._membership.revision()
         if revision == self._revision:
             return
@@ -321,9 +354,11 @@ class Topology:
             hint_holders={owner: holders - outdated for owner, holders in self.hint_holders.holders.items()},
             suspects=suspects,
             refusing=frozenset(node for node in usable if membership.application_value(node, published.REFUSES)),
+            unfit=self._unfit,
+            undecided=self._undecided,
             abstaining=self._abstaining,
             ranks=self._ranks,
-            stale=suspects.union(self._live.hints_outstanding()),
+            stale=suspects.union(self._live.hints_outstanding(), self._unfit - {me}),
             sloppy=effective_sloppy(self._cluster.config),
             region=self._cluster.region if self._cluster.ring.has_regions else "",
         )
@@ -363,6 +398,8 @@ class Topology:
         cluster, coordinator = self._cluster, self._coordinator
         usable = self._live.usable()
         assert all(node == cluster.me or node in self._live.links for node in usable)  # Rule 1.
+        self._spread_fitness()
+        self._undecided = self._membership.awaiting_verdict(self._turn.now)
         refusing = self._refusing_among(usable)
         abstaining = self._abstaining_among(usable)
         changed = [*(refusing ^ self._refusing), *(abstaining ^ self._abstaining)]
@@ -385,6 +422,19 @@ class Topology:
             self._rule, self._quorums = rule, cache(partial(quorums_among, cluster.config))
         write_regions = self._settings.write_regions
         table = RouteTable(cluster.ring, view=view, quorums=self._quorums, write_regions=write_regions, former=former)
+        self._use_routes(table, view)
+        for node in sorted(news):
+            self._post_gossip(self._membership.spread(node, self._turn.now))
+        self._replica.use_routes(table, me=view.me, distrusted=distrusted)
+        self._hints.close(closed)
+        self._handoff.use_members(usable=frozenset() if self._is_held else usable - {view.me}, set_aside=set_aside)
+        self._handoff.use_regions(table)
+        self._on_routes()
+        for node in sorted(table.unresponsive - former.unresponsive if former else table.unresponsive):
+            self._stop_waiting_for(node)
+
+    def _use_routes(self, table: RouteTable, view: View) -> None:
+        cluster, coordinator = self._cluster, self._coordinator
         # Requests that this turn has begun belong to the old routes, so they are sent first.
         while self._executor.seal():
             pass
@@ -396,10 +446,9 @@ class Topology:
             lambda key, _: self._executor.leader_of(key) != view.me,
             until=self._turn.now + coordinator.request_timeout_s,
         )
-        for node in sorted(news):
-            self._post_gossip(self._membership.spread(node, self._turn.now))
-        self._replica.use_routes(table, me=view.me, distrusted=distrusted)
-        self._hints.close(closed)
-        self._handoff.use_members(usable=frozenset() if self._is_held else usable - {view.me}, set_aside=set_aside)
-        self._handoff.use_regions(table)
-        self._on_routes()
+
+    def _stop_waiting_for(self, node: NodeId) -> None:
+        """Fail the commands that were sent to an unresponsive peer, and free the keys that it has reserved."""
+        self._operations.rpc.give_up_commands(node)
+        self._coordinator.reads.on_peer_closed(node)
+        self._waits.end_reservations_of(node)

@@ -71,6 +71,7 @@ class FrameHandlers:
         self._clock = coordinator.clock
         self._membership = membership
         self._coordinator = coordinator
+        self._rpc = rpc
         self._handoff = handoff
         self._cluster = cluster
         self._late_calls = late_calls
@@ -91,10 +92,10 @@ class FrameHandlers:
             frames.FALLBACK_COMPARE: lambda peer, sequence, body: replica.read(
                 peer, sequence, body, as_fallback=True, compares=True
             ),
-            frames.RECORDS: coordinator.reads.on_records,
+            frames.RECORDS: self._on_records,
             frames.TOO_LONG: coordinator.reads.on_too_long,
             frames.REQUEST: rpc.on_request,
-            frames.RESULT: rpc.on_result,
+            frames.RESULT: self._on_result,
             frames.GOSSIP: topology.on_gossip,
             frames.REPAIR: replica.repair,
             frames.RELAY: entrance.on_write,
@@ -151,7 +152,16 @@ class FrameHandlers:
                 raise PeerProtocolError(f"unknown section {kind}")
             handler(peer, sequence, body)
 
+    def _on_records(self, peer: NodeId, sequence: int, body: bytes) -> None:
+        self._membership.answered(peer, self._turn.now)
+        self._coordinator.reads.on_records(peer, sequence, body)
+
+    def _on_result(self, peer: NodeId, sequence: int, body: bytes) -> None:
+        self._membership.answered(peer, self._turn.now)
+        self._rpc.on_result(peer, sequence, body)
+
     def _on_write_ack(self, peer: NodeId, sequence: int, body: bytes) -> None:
+        self._membership.answered(peer, self._turn.now)
         sequences = _decode_numbers(body)
         self._coordinator.writes.on_ack(peer, sequences)
         if self._coordinator.repairs:

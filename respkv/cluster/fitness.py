@@ -1,0 +1,305 @@
+"""Which members are unfit to lead, and what is wrong with them. Pure.
+
+A node is DOWN only after seconds of silence. One that hangs, flaps or has lost a connection must stop leading sooner,
+even if it is never DOWN. So nodes tell each other about which peers they complain, and `verdicts` decides from that. An
+unfit node leads only where no other replica can. It still stores, answers and votes.
+
+Each process has a *term*, which begins at 0 and is odd while the process is unfit. All nodes gossip the terms that they
+know, and keep the highest. So they agree on a verdict even if they have seen different complaints.
+
+Rule 1: Any node may make a term odd. Only the unfit node makes it even again (see `node.membership.probation`).
+Rule 2: A node that learns of a new term tells all peers before anything else that it sends them (`has_news`). Links
+keep the order. So a former leader knows of its verdict before it gets an acknowledgement from any replica that the new
+leader has read, and `leader.executor` then fails the command.
+Rule 3: Nobody is unfit while a live node runs a release that ignores terms. Otherwise keys would have two leaders.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from respkv import formats
+from respkv.cluster import published
+from respkv.cluster.detector import NEVER, Symptom
+from respkv.cluster.liveness import Peer
+from respkv.cluster.members import Member, MemberState
+from respkv.cluster.messages import ENTRIES_MAX, FAULT_LEN_MAX, TERM_MAX, Report
+from respkv.cluster.verdicts import Jury
+from respkv.ids import NodeId
+
+FIRST_RELEASE: Final = (0, 8)
+"""Earlier releases ignore terms."""
+BLAME_S: Final = 5.0
+"""For so long after two nodes have complained about a peer, the complaint of one node is put down to that peer too."""
+CLOCK: Final = "clock"
+DISK: Final = "disk"
+"""The faults that a node reports about itself. One with a wrong clock is unfit. A stalled disk is only named."""
+PROBATION: Final = "probation"
+_SYMPTOMS: Final = {
+    Symptom.UNLINKED: ("unreachable", "its cluster port cannot be reached from {}"),
+    Symptom.SILENT: ("silent", "it does not answer {}"),
+    Symptom.SLOW: ("slow", "it answers {} late again and again"),
+}
+NAMED_MAX: Final = 3
+_LIVE: Final = (MemberState.UP, MemberState.SUSPECT)
+
+
+class Problem(NamedTuple):
+    """What is wrong with a node."""
+
+    kind: str
+    """One word: `unreachable`, `silent`, `slow`, `cut_off`, `clock`, `disk` or `probation`."""
+    text: str
+
+
+class Fitness:
+    """The complaints and the terms of all members, as far as this node knows them."""
+
+    def __init__(self, me: Member, members: Mapping[NodeId, Member], peers: Mapping[NodeId, Peer]) -> None:
+        """The owner keeps `members` and `peers` up to date."""
+        self._me = me
+        self._members = members
+        self._peers = peers
+        self._regions: Mapping[NodeId, str] = {}
+        self._by_short_id = {me.short_id: me}
+        self.term = 0
+        """That of this process."""
+        self._terms: dict[NodeId, tuple[int, int]] = {}
+        """(generation, term) of the peers that have ever been unfit."""
+        self._complaints: dict[NodeId, Symptom] = {}
+        self._faults: dict[str, str] = {}
+        self._reports: dict[NodeId, Report] = {}
+        """The last report of each peer."""
+        self._serial = 0
+        self._heard: dict[NodeId, Mapping[NodeId, Symptom]] = {}
+        """The complaints of this node, and of the peers that answer it."""
+        self._jury = Jury({}, {})
+        self._blamed_at: dict[NodeId, float] = {}
+        self._broken_since: dict[tuple[NodeId, NodeId], float] = {}
+        self.unfit: frozenset[NodeId] = frozenset()
+        self.has_news = False
+        """Whether all peers must get the report before anything else (rule 2). `take_news` resets it."""
+        self.failovers_total = 0
+        """How often a member has become unfit."""
+
+    def use_members(self, regions: Mapping[NodeId, str]) -> None:
+        """Follow a change of the members."""
+        members = self._members
+        self._regions = {node: regions.get(node, "") for node in members}
+        self._by_short_id = {member.short_id: member for member in members.values()}
+        self._terms = {node: each for node, each in self._terms.items() if node in members}
+        self._reports = {node: each for node, each in self._reports.items() if node in members}
+        self._blamed_at = {node: each for node, each in self._blamed_at.items() if node in members}
+        self._complaints = {node: each for node, each in self._complaints.items() if node in members}
+        self._heard, self._jury = {}, Jury({}, self._regions)
+
+    # --- Reports.
+
+    def report(self) -> Report | None:
+        """Return what to tell the peers, or None if this node has never had anything to tell."""
+        if not self._serial:
+            return None
+        members, me = self._members, self._me
+        complaints = [
+            (members[node].short_id, members[node].generation, symptom.value)
+            for node, symptom in self._complaints.items()
+        ]
+        terms = [(members[node].short_id, generation, term) for node, (generation, term) in self._terms.items()]
+        terms.sort(key=lambda each: not each[2] % 2)
+        terms[:0] = [(me.short_id, me.generation, self.term)] if self.term else []
+        return Report(me.generation, self._serial, complaints[:ENTRIES_MAX], terms[:ENTRIES_MAX], dict(self._faults))
+
+    def take_news(self) -> Report | None:
+        self.has_news = False
+        return self.report()
+
+    def _note_change(self) -> None:
+        self._serial += 1
+        self.has_news = True
+
+    def take_report(self, source: NodeId, report: Report) -> bool:
+        """Merge the report of a peer. Returns whether anything is new: a digest can overtake an earlier message."""
+        for short_id, generation, term in report.terms:
+            member = self._by_short_id.get(short_id)
+            if member is not None:
+                self._raise_term(member, generation=generation, term=term)
+        former = self._reports.get(source)
+        if former is not None and (report.generation, report.serial) <= (former.generation, former.serial):
+            return self.has_news
+        self._reports[source] = report
+        return True
+
+    def _raise_term(self, member: Member, *, generation: int, term: int) -> None:
+        if member is self._me:
+            if generation == member.generation and term > self.term:
+                self.term = term
+                self._note_change()
+        elif (generation, term) > self._terms.get(member.node, (0, 0)):
+            self._terms[member.node] = generation, term
+            self._note_change()
+
+    def set_fault(self, kind: str, text: str) -> None:
+        """Report a fault of this node, or with an empty text its end. Each change is sent to all peers."""
+        if self._faults.get(kind, "") != text[:FAULT_LEN_MAX]:
+            self._faults[kind] = text[:FAULT_LEN_MAX]
+            if not text:
+                del self._faults[kind]
+            self._note_change()
+
+    def faults_of(self, node: NodeId) -> Mapping[str, str]:
+        """Return the faults that a member's present process has last reported about itself, by their kind."""
+        if node == self._me.node:
+            return self._faults
+        report = self._reports.get(node)
+        return report.faults if report is not None and report.generation >= self._members[node].generation else {}
+
+    # --- Verdicts.
+
+    def review(self, complaints: Mapping[NodeId, Symptom], now: float) -> list[NodeId]:
+        """Judge again, with the present complaints of this node. Returns the peers that must be sent a digest now."""
+        members = self._members
+        complaints = {node: each for node, each in complaints.items() if not _is_stopping(members[node])}
+        if complaints != self._complaints:
+            self._complaints = complaints
+            self._note_change()
+        if not self._serial and not self._reports:
+            return []
+        self._hear()
+        probed: list[NodeId] = []
+        unfit: frozenset[NodeId] = frozenset()
+        if self.is_understood():
+            for node in self._jury.failed_nodes():
+                self._blamed_at[node] = now
+                self._convict(node)
+            if CLOCK in self._faults:
+                self._convict(self._me.node)
+            probed = self._judge_links(now)
+            unfit = frozenset([node for node in (self._me.node, *self._terms) if self._term_of(node) % 2])
+        self.failovers_total += len(unfit - self.unfit)
+        self.unfit = unfit
+        return probed
+
+    def is_understood(self) -> bool:
+        """Return whether all live nodes follow terms (rule 3)."""
+        return not any(member.state in _LIVE and _ignores_terms(member) for member in self._members.values())
+
+    def _hear(self) -> None:
+        heard: dict[NodeId, Mapping[NodeId, Symptom]] = {self._me.node: self._complaints} if self._complaints else {}
+        for node, report in self._reports.items():
+            source = self._members[node]
+            if report.complaints and source.state is MemberState.UP and report.generation >= source.generation:
+                heard[node] = {
+                    member.node: Symptom.of(symptom)
+                    for short_id, generation, symptom in report.complaints
+                    if (member := self._by_short_id.get(short_id)) is not None
+                    and member is not source
+                    and generation == member.generation
+                }
+        if heard != self._heard:
+            self._heard, self._jury = heard, Jury(heard, self._regions)
+
+    def _term_of(self, node: NodeId) -> int:
+        if node == self._me.node:
+            return self.term
+        generation, term = self._terms.get(node, (0, 0))
+        return term if generation >= self._members[node].generation else 0
+
+    def _convict(self, node: NodeId) -> None:
+        member = self._members[node]
+        self._raise_term(member, generation=member.generation, term=min(self._term_of(node) | 1, TERM_MAX))
+
+    def _judge_links(self, now: float) -> list[NodeId]:
+        """Convict both ends of a broken link once they have answered this node since. Returns the nodes to ask."""
+        former, self._broken_since = self._broken_since, {}
+        probed: list[NodeId] = []
+        for pair in self._jury.broken_links():
+            # If one end is unfit already, the other end gets its commands through a third node.
+            if self._me.node in pair or any(self._term_of(node) % 2 for node in pair):
+                continue
+            since = self._broken_since[pair] = former.get(pair, now)
+            if pair not in former:
+                probed += pair
+            elif all(self._peers[node].confirmed_at >= since for node in pair):
+                for node in pair:
+                    self._convict(node)
+        return probed
+
+    @property
+    def awaits_answers(self) -> bool:
+        """Whether the answer to a digest may lead to a verdict."""
+        return len(self._broken_since) > 0
+
+    def may_be_convicted(self, node: NodeId) -> bool:
+        """Return whether a peer that this node complains about becomes unfit as soon as another one does the same."""
+        return (
+            self._me.node in self._jury.accusers.get(node, ())
+            and node not in self.unfit
+            and any(other != node and peer.member.state is MemberState.UP for other, peer in self._peers.items())
+            and self.is_understood()
+        )
+
+    # --- The probation of this node.
+
+    def is_still_faulty(self, now: float) -> bool:
+        """Return whether this node has a fault, a fit peer complains about it, or only it complains about a peer."""
+        me, jury = self._me.node, self._jury
+        return (
+            CLOCK in self._faults
+            or any(each not in self.unfit and jury.may_judge(each, about=me) for each in jury.accusers.get(me, ()))
+            or any(
+                jury.may_judge(me, about=node) and now - self._blamed_at.get(node, NEVER) > BLAME_S
+                for node in self._complaints
+            )
+        )
+
+    def has_fit_peer(self) -> bool:
+        """Return whether a live peer of this region is fit, or any live peer if this node is alone in its region."""
+        return any(
+            peer.is_reachable() and node not in self.unfit and self._jury.may_judge(node, about=self._me.node)
+            for node, peer in self._peers.items()
+        )
+
+    def end_probation(self) -> None:
+        """Make this node fit again (rule 1)."""
+        self._raise_term(self._me, generation=self._me.generation, term=min(self.term + self.term % 2, TERM_MAX))
+
+    # --- For operators.
+
+    def problem_of(self, node: NodeId) -> Problem | None:
+        """Return why a member is unfit, or a fault that it reports about itself."""
+        if node not in self._members:
+            return None
+        for kind, text in sorted(self.faults_of(node).items()):
+            return Problem(kind, text)
+        if node not in self.unfit:
+            return None
+        accusers = self._jury.accusers.get(node, [])
+        for symptom, (kind, text) in _SYMPTOMS.items():
+            if found := [each for each in accusers if self._heard[each][node] is symptom]:
+                return Problem(kind, text.format(_names(found)))
+        if unanswering := sorted(self._heard.get(node, ())):
+            return Problem("cut_off", f"it gets no answers from {_names(unanswering)}")
+        return Problem(PROBATION, "it has failed recently, and leads again after its probation")
+
+
+def _names(nodes: Sequence[NodeId]) -> str:
+    more = len(nodes) - NAMED_MAX
+    return ", ".join([node[: published.ID_DIGITS] for node in nodes[:NAMED_MAX]]) + (
+        f" and {more} more" if more > 0 else ""
+    )
+
+
+def _is_stopping(member: Member) -> bool:
+    """Return whether a member has handed over its keys in order, so that its silence is no failure."""
+    return member.application.get(published.REFUSES) == published.STOPPING
+
+
+def _ignores_terms(member: Member) -> bool:
+    """Return whether a member runs an earlier release. One that has published nothing yet does not count."""
+    values = member.application
+    if published.CONFIG_HASH not in values:
+        return False
+    release = published.decode_numbers(str(values.get(published.RELEASE)).replace(".", ","), count=2)
+    newest = values.get(published.FORMAT)
+    return tuple(release or ()) < FIRST_RELEASE or not isinstance(newest, int) or not formats.FAILOVERS.is_in(newest)
