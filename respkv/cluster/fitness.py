@@ -242,10 +242,11 @@ class Fitness:
     # --- The probation of this node.
 
     def is_still_faulty(self, now: float) -> bool:
-        """Return whether this node has a fault, a fit peer complains about it, or only it complains about a peer."""
+        """Return whether this node has a fault, others complain about it, or only it complains about a peer."""
         me, jury = self._me.node, self._jury
         return (
             CLOCK in self._faults
+            or me in jury.failed_nodes()
             or any(each not in self.unfit and jury.may_judge(each, about=me) for each in jury.accusers.get(me, ()))
             or any(
                 jury.may_judge(me, about=node) and now - self._blamed_at.get(node, NEVER) > BLAME_S

@@ -2,7 +2,8 @@
 
 Rule 1: The node must be free of faults for the whole probation. Each relapse doubles its length, so that a node which
 flaps causes few failovers.
-Rule 2: There is no probation while no peer is fit either. Otherwise a node that has failed since would go on leading.
+Rule 2: If no peer is fit either, the probation ends early, because a node that has failed since would go on leading.
+That happens once in `PROBATION_MIN_S` at most, and does not lengthen the next probation.
 Rule 3: The node takes its keys back in order, like a node that starts (see `handover`).
 """
 
@@ -51,18 +52,23 @@ class Probation:
         if not fitness.term % 2:
             return
         if not self._is_on:
-            is_relapse = now < self._ended_at + PROBATION_MAX_S
-            self._length_s = min(2 * self._length_s, PROBATION_MAX_S) if is_relapse else PROBATION_MIN_S
             self._is_on, self._faulty_at = True, now
+            if now >= self._ended_at + PROBATION_MAX_S:
+                self._length_s = PROBATION_MIN_S
         if fitness.is_still_faulty(now) or self._membership.woke_at == now:
             self._faulty_at = now
-        elif not is_stopping and (now >= self._faulty_at + self._length_s or not fitness.has_fit_peer()):
+            return
+        is_served = now >= self._faulty_at + self._length_s
+        ends_early = now >= self._ended_at + PROBATION_MIN_S and not fitness.has_fit_peer()
+        if (is_served or ends_early) and not is_stopping and self._is_idle():
+            self._length_s = min(2 * self._length_s, PROBATION_MAX_S) if is_served else self._length_s
             self._end(now)
 
+    def _is_idle(self) -> bool:
+        """Return whether the fence may go. The commands that this node began before its verdict must still fail."""
+        return not self._handover.is_under_way and all(map(self._executor.is_idle, self._executor.fenced))
+
     def _end(self, now: float) -> None:
-        # The commands that this node began before its verdict must still fail.
-        if self._handover.is_under_way or not all(map(self._executor.is_idle, self._executor.fenced)):
-            return
         self._is_on, self._ended_at = False, now
         self._fitness.end_probation()
         self._membership.review(now)
