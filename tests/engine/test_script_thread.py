@@ -9,6 +9,7 @@ import pytest
 from respkv.leader.script_cache import ABANDONED_S, LOG_LINE_BYTES_MAX, LOG_LINES_MAX
 from respkv.node import turns
 from respkv.scripting.interpreter import sha1_of
+from respkv.transport import frames
 from tests.support.harness import Connection, World
 from tests.support.replies import decoded
 from tests.support.slow_scripts import ENDLESS, with_slow_scripts
@@ -156,10 +157,13 @@ def test_replicas_get_more_time_for_what_a_script_has_changed_in_many_elements(d
     client.begin("EVAL", MOVE_DUE, 2, "{q}", "{q}ready")
     assert world.run_until(lambda: any(node.scripts.running for node in world.nodes))
     world.run(0.4)
-    # Long frames take longer than `request-timeout` from now on, as if each replica were busy with them.
+    # Long frames take longer than `request-timeout` from now on. Gossip overtakes them, as on a real link.
     deliver = world.deliver
 
     def deliver_slowly(source: str, target: str, frame: bytes) -> None:
+        if all(kind == frames.GOSSIP for kind, _, _ in frames.messages(frame)):
+            world._post(world.now + 0.001, world.by_node[target], (turns.PEER_FRAME, source, frame))
+            return
         world.delay_s = (1.2, 1.2) if len(frame) > 100_000 else (0.001, 0.001)
         deliver(source, target, frame)
 

@@ -193,7 +193,7 @@ def test_a_write_that_is_not_decided_has_no_event(line):
     client = connect(world, 2, leader)
     client.ask("SET k v", "SET old v PX 20")
     heard = listen(world, leader)
-    world.slow_s = {(leader, other): 100.0 for other in others}
+    world.slow_s = {pair: 100.0 for other in others for pair in ((leader, other), (other, leader))}
     world.run(0.021)
     assert code_of(client(*line.split())) in {"TIMEOUT", "NOQUORUM"}
     assert heard() == []

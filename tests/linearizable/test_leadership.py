@@ -71,8 +71,12 @@ def test_a_write_of_unknown_fate_is_in_no_store_and_takes_effect_whole():
     db.ask(leader, "MSET a 0 b 0", "RPUSH l 0")
     deaf = [(second, leader), (third, leader)]
     db.scene.cut(*deaf)
-    assert code_of(db.ask(leader, "MULTI", "INCR a", "INCR b", "RPUSH l 1", "EXEC")[-1]) == "TIMEOUT"
+    client = db.scene.send(leader, "SELECT 2", "MULTI", "INCR a", "INCR b", "RPUSH l 1", "EXEC")
+    # The next leader takes over after half a second, and finishes the write.
+    db.scene.run(0.4)
     assert all(held_record(each, PREFIX + b"a").endswith(b"0") for each in db.scene.world.processes)
+    db.scene.wait_until(lambda: not client.waiting)
+    assert code_of(client.replies[-1]) == "TIMEOUT"
     db.scene.mend(*deaf)
     db.scene.wait_for_rest()
     assert db.ask(third, "MGET a b", "LRANGE l 0 -1") == [[b"1", b"1"], [b"0", b"1"]]

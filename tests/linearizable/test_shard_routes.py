@@ -16,6 +16,7 @@ def test_only_the_shards_whose_leader_is_cut_off_from_their_replicas_get_a_detou
     scene = sharded_scene(16, nodes=5)
     leader, *followers = replicas(scene, "k")
     outsider = min(set(range(5)) - {leader, *followers})
+    scene.pose_as_earlier_release(outsider)
     scene.cut(*both_ways(leader, *followers))
     scene.run(6.0)
     node = scene.node(outsider)

@@ -115,6 +115,7 @@ def test_a_key_that_only_fallbacks_have_prevents_the_switch():
     while any(node.hints.rows for _, node in scene.world.nodes()):
         assert scene.ask(replicas[0], switching(4)) != [OK]
         scene.run(0.05)
+    scene.wait_for_rest()
     assert "has keys" in str(scene.ask(replicas[0], switching(4)))
     assert scene.ask(replicas[0], "GET k") == [b"v"]
 

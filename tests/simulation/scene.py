@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from respkv.cluster.published import RELEASE
 from respkv.node.node import Node
 from respkv.simulation.clients import Reader
 from respkv.simulation.copies import check_copies, check_replicas
@@ -73,6 +74,11 @@ class Scene:
         reader = Reader(self.world, self.process(index))
         reader.send([line.encode().split() for line in lines])
         return reader
+
+    def pose_as_earlier_release(self, index: int) -> None:
+        """Let a node publish the release 0.7.0. While it is live nobody is unfit, so leaders change only when down."""
+        self.node(index).membership.publish(RELEASE, "0.7.0")
+        self.run(1.0)
 
     def cut(self, *pairs: tuple[int, int], breaks: bool = False) -> None:
         self.world.network.cut(list(pairs), breaks=breaks)
