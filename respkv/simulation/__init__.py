@@ -10,6 +10,7 @@ A seed decides everything, so each failure can be repeated.
 `scenario`    the size and settings of the cluster, the faults and the load, and which promises hold with them
 `seeds`       what a seed means: how its scenario is drawn
 `faults`      what goes wrong, and how it is healed
+`gray_faults` faults that leave a node half alive: dead connections, packet loss, pauses, wrong clocks
 `forgetting`  a node is forgotten, the names of its keys are used again, and it returns
 `workload`    the commands that clients send
 `clients`     the connections that send them and record the replies

@@ -4,6 +4,9 @@ A link carries frames one way, from the node that dialled it, so two nodes need 
 link (the sender's kernel sends again after the cut) or breaks it: bytes vanish from then on, and some time later the
 sender's connection is reset. Frames that are in flight when a link ends may be lost, but only the last ones.
 
+A cut also stops the handshakes and resets of the opposite link. A *block* harms only the connections that one node
+dials to another, as a firewall does. Packet loss shows as in TCP: the link stalls until a retransmission arrives.
+
 With `echoes`, a new link delivers some of the last frames of the link before it once more, if these frames must be
 idempotent. TCP never does that. It tests that they are.
 
@@ -32,6 +35,9 @@ RESEND_S: Final = (0.05, 1.5)
 """How long it takes until TCP notices that a cut has ended."""
 TIMEOUT_S: Final = 8.0
 SLOW_MAX_S: Final = 1.5
+RETRANSMISSION_S: Final = 0.2
+RETRANSMISSIONS_MAX: Final = 5
+"""TCP sends a lost segment again after `RETRANSMISSION_S`, and doubles that time with each further loss."""
 ECHO_LEN: Final = 6
 ECHOED_KINDS: Final = frozenset(
     (
@@ -90,7 +96,17 @@ class Machine:
 class Link:
     """One connection from a node to another node."""
 
-    __slots__ = ("_last_arrival", "broken", "control_arrival", "ends_at", "held", "recent", "source", "target")
+    __slots__ = (
+        "_last_arrival",
+        "broken",
+        "control_arrival",
+        "ends_at",
+        "held",
+        "recent",
+        "source",
+        "stalled_until",
+        "target",
+    )
 
     def __init__(self, source: Machine, target: Machine) -> None:
         self.source = source
@@ -100,6 +116,8 @@ class Link:
         self.ends_at = float("inf")
         """Frames that would arrive later are lost, because the dialler's process died."""
         self.held: list[bytes] = []
+        self.stalled_until = 0.0
+        """When a lost segment is sent again with success. All later frames wait for it."""
         self._last_arrival = 0.0
         self.control_arrival = 0.0
         self.recent: deque[bytes] = deque(maxlen=ECHO_LEN)
@@ -145,7 +163,10 @@ class Network:
         """Whether a node dials only the addresses that it knows, as a real one does. Otherwise it dials all."""
         self.slowness: dict[tuple[int, int], float] = {}
         """Factors by which delays between two nodes are multiplied."""
+        self.loss: dict[tuple[int, int], float] = {}
+        """The share of the packets from one node to another that are lost."""
         self._cuts: dict[tuple[int, int], list[bool]] = {}
+        self._blocks: dict[tuple[int, int], list[bool]] = {}
 
     def wide_pairs(self, *, source: str | None = None, target: str | None = None) -> Pairs:
         """Return the directions from one region to another. None stands for all other regions."""
@@ -168,6 +189,36 @@ class Network:
             if not cuts:
                 del self._cuts[pair]
                 self._resume(self.machines[pair[0]], self.machines[pair[1]])
+
+    def black_hole(self, pair: tuple[int, int]) -> None:
+        """Let the bytes of the present connection from one node to another vanish. A new connection works."""
+        if link := self._link_of(pair):
+            link.broken = True
+
+    def block(self, pairs: Pairs, *, refuses: bool) -> None:
+        """Drop or refuse the present and all new connections in these directions. Several blocks add up."""
+        for pair in pairs:
+            self._blocks.setdefault(pair, []).append(refuses)
+            if refuses:
+                self.reset(self.machines[pair[0]], self.machines[pair[1]])
+            else:
+                self.black_hole(pair)
+
+    def unblock(self, pairs: Pairs, *, refuses: bool) -> None:
+        for pair in pairs:
+            self._blocks[pair].remove(refuses)
+            if not self._blocks[pair]:
+                del self._blocks[pair]
+                self.end_black_hole(pair)
+
+    def end_black_hole(self, pair: tuple[int, int]) -> None:
+        """Reset a connection whose bytes vanish, unless its node has dialled again."""
+        link = self._link_of(pair)
+        if link is not None and link.broken and not link.target.is_off:
+            self._reset_after(self._rng.uniform(*RESEND_S), link)
+
+    def _link_of(self, pair: tuple[int, int]) -> Link | None:
+        return self.machines[pair[0]].links.get(self.machines[pair[1]].me)
 
     def _resume(self, source: Machine, target: Machine) -> None:
         back = target.links.get(source.me)
@@ -210,10 +261,21 @@ class Network:
             self.on_near_frame(link, frame)
         if link.broken or self._is_caught(link, frame):
             return
-        when = link.next_arrival(
-            self._schedule.now + self._delay(link.source.index, link.target.index), control=control
-        )
+        now, pair = self._schedule.now, (link.source.index, link.target.index)
+        if pair in self.loss and now >= link.stalled_until:
+            link.stalled_until = now + self._retransmissions_s(pair)
+        when = link.next_arrival(max(now, link.stalled_until) + self._delay(*pair), control=control)
         self._schedule.at(when, self._arrive, link, frame)
+
+    def _retransmissions_s(self, pair: tuple[int, int]) -> float:
+        """Return by how much packet loss delays a segment."""
+        losses = 0
+        while losses < RETRANSMISSIONS_MAX and self._is_lost(pair):
+            losses += 1
+        return RETRANSMISSION_S * ((1 << losses) - 1)
+
+    def _is_lost(self, pair: tuple[int, int]) -> bool:
+        return pair in self.loss and self._rng.random() < self.loss[pair]
 
     def _is_caught(self, link: Link, frame: bytes) -> bool:
         """Return whether a cut stops a frame. If the cut stalls the link, the frame is kept."""
@@ -262,9 +324,11 @@ class Network:
             schedule.after(REDIAL_MIN_S, self._dial, source, incarnation, target)
             return
         there, back = (source.index, target.index), (target.index, source.index)
-        if there in self._cuts or back in self._cuts or target.is_off or target.stopped_until > schedule.now:
+        is_dropped = there in self._cuts or back in self._cuts or not all(self._blocks.get(there, ()))
+        is_dropped = is_dropped or self._is_lost(there) or self._is_lost(back)
+        if is_dropped or target.is_off or target.stopped_until > schedule.now:
             schedule.after(rng.uniform(*SYN_AGAIN_S), self._dial, source, incarnation, target)
-        elif target.node is None:
+        elif target.node is None or there in self._blocks:
             schedule.after(2 * self._delay(*there), self._refuse, source, incarnation, target, pause_s)
         else:
             delay = HANDSHAKE_DELAYS * self._delay(*there)
@@ -279,7 +343,8 @@ class Network:
         if not source.is_running(incarnation):
             return
         pair = (source.index, target.index)
-        if not target.is_running(target_incarnation) or pair in self._cuts or target.stopped_until > self._schedule.now:
+        is_barred = pair in self._cuts or pair in self._blocks
+        if not target.is_running(target_incarnation) or is_barred or target.stopped_until > self._schedule.now:
             self._schedule.after(REDIAL_MIN_S, self._dial, source, incarnation, target)
             return
         if not source.can_link_to(target):

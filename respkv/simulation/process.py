@@ -341,6 +341,17 @@ class Process(Machine):
         self._pauses.append((now, self.stopped_until))
         self._note(f"is stopped for {seconds:.2f} s")
 
+    def work(self, seconds: float, *, sends_busy: bool) -> None:
+        """Spend this long in one turn, as for a long command."""
+        now = self._schedule.now
+        self.busy_until = max(self.busy_until, now + seconds)
+        self._pauses.append((now, self.busy_until))
+        self._note(f"begins a turn of {seconds:.2f} s{'' if sends_busy else ' without heartbeats'}")
+        self._due = None
+        self._request_turn(now)
+        if sends_busy:
+            self._send_busy_for(seconds)
+
     def go_on(self) -> None:
         now = self._schedule.now
         self.stopped_until = min(self.stopped_until, now)
@@ -431,8 +442,7 @@ class Process(Machine):
         if faults is not None:
             read_s = faults.end_turn(node)
             self.busy_until += read_s
-            for number in range(1, int(read_s / BUSY_INTERVAL_S) + 1):
-                self._schedule.after(number * BUSY_INTERVAL_S, self._send_busy, incarnation)
+            self._send_busy_for(read_s)
         assert self._feed_copy is not None
         self._feed_copy.check()
         self.on_turn(departures)
@@ -449,6 +459,10 @@ class Process(Machine):
                 f"n{self.index} spins: it asks for turns at once although nothing arrives"
             )
             self._request_turn(self._next_look(wake_at) if wake_at > now + SOON_S else wake_at)
+
+    def _send_busy_for(self, seconds: float) -> None:
+        for number in range(1, int(seconds / BUSY_INTERVAL_S) + 1):
+            self._schedule.after(number * BUSY_INTERVAL_S, self._send_busy, self.incarnation)
 
     def _send_busy(self, incarnation: int) -> None:
         """Do what `Reactor.after_read` does."""
