@@ -166,8 +166,9 @@ def shared_cluster(tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytes
 
 @pytest.fixture
 def cluster(shared_cluster: Cluster) -> Cluster:
-    """The shared cluster: all nodes up, no hints, default quorums. Keys of earlier tests may be left."""
+    """The shared cluster: all nodes up and fit, no hints, default quorums. Keys of earlier tests may be left."""
     shared_cluster.start()
+    shared_cluster.restart_unfit()
     defaults = {"sloppy-quorum": "yes", "write-quorum": "quorum", "read-quorum": "quorum", "request-timeout": "1000"}
     words = [word for pair in defaults.items() for word in pair]
     wait_until("all nodes have the default quorums", lambda: shared_cluster[0].ask("CONFIG", "SET", *words) == b"OK")

@@ -239,6 +239,7 @@ def test_quorums_hints_and_ring() -> None:
     assert (told["respkv_n"], told["respkv_r"], told["respkv_w"]) == ("3", "2", "2")
     assert (told["respkv_sloppy"], told["respkv_overlap"]) == ("yes", "no")
     assert (told["respkv_nodes_up"], told["respkv_nodes_down"]) == ("4", "1")
+    assert (told["respkv_nodes_unfit"], told["respkv_unfit"], told["respkv_failovers_total"]) == ("0", "0", "1")
     assert told["respkv_ring_members"] == "5"
     assert told["respkv_writes"] == "250"
     assert int(told["respkv_hints_outstanding"]) > 50

@@ -27,7 +27,7 @@ def test_quorums_change_under_load_and_no_write_fails(cluster: Cluster) -> None:
             load.wait_more(100)
         load.stop()
     assert set(load.outcomes()) == {"acknowledged"}, load.outcomes()
-    cluster.wait_settled()
+    cluster.wait_replicated()
     load.check_replicas(cluster)
 
 

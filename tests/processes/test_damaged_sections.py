@@ -24,7 +24,7 @@ LISTS = {b"list:%d" % number: [Random(f"{number} {at}").randbytes(200) for at in
 
 def fill(cluster):
     run(cluster[0], [("SET", "string", "v"), *[("RPUSH", key, *values) for key, values in LISTS.items()]])
-    cluster.wait_settled()
+    cluster.wait_replicated()
     freeze(cluster)
 
 

@@ -56,7 +56,7 @@ def test_empty_disks_take_new_ids_and_found_no_second_cluster(tmp_path: Path) ->
     with running_cluster(tmp_path, count=3) as cluster:
         with cluster[0].connect() as wire:
             assert set(wire.ask_all([("SET", key, "v") for key in KEYS])) == {b"OK"}
-        cluster.wait_settled()
+        cluster.wait_replicated()
         first, second, last = cluster.nodes
         former = [node.id for node in cluster.nodes]
 
@@ -105,7 +105,7 @@ def test_two_of_five_nodes_go_on_without_the_others(tmp_path: Path) -> None:
     with running_cluster(tmp_path, count=5, directives=["--sloppy-quorum", "no"]) as cluster:
         with cluster[0].connect() as wire:
             assert set(wire.ask_all([("SET", key, "v") for key in KEYS])) == {b"OK"}
-        cluster.wait_settled()
+        cluster.wait_replicated()
         left, lost = cluster.nodes[:2], cluster.nodes[2:]
         ids = [node.id for node in lost]
         for node in lost:

@@ -90,7 +90,7 @@ def test_a_join_and_a_rebuild(tmp_path: Path) -> None:
                 new.start()
             cluster.wait_ready()
             wait_until("the second node has all keys", has_all_keys, within_s=240)
-            cluster.wait_settled()
+            cluster.wait_replicated()
             for node in cluster.nodes:
                 check_memory(node, rows_count=20_000)
 

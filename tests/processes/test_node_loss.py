@@ -50,7 +50,7 @@ def test_with_a_sloppy_quorum_no_write_fails_while_two_nodes_are_down(cluster: C
         load.wait_more(200)
         load.stop()
     assert set(load.outcomes()) == {"acknowledged"}, load.outcomes()
-    cluster.wait_settled()
+    cluster.wait_replicated()
     load.check_replicas(cluster)
     # Fallbacks drop their copies after the owners have received them.
     keys = living[0].ask("KEYS", "*")
@@ -76,7 +76,7 @@ def test_no_acknowledged_write_is_lost_when_its_coordinator_dies(cluster: Cluste
         load.stop()
     assert set(load.outcomes()) == {"acknowledged", "lost"}, load.outcomes()
     assert load.outcomes()["lost"] <= 5
-    cluster.wait_settled()
+    cluster.wait_replicated()
     load.check_replicas(cluster)
 
 
@@ -142,7 +142,7 @@ def test_a_strict_quorum_refuses_only_keys_with_too_few_primaries(cluster: Clust
     cluster.wait_ready()
     with cluster[0].connect() as wire:
         assert errors_in(wire.ask_all([("SET", key, "after") for key in KEYS])) == []
-    cluster.wait_settled()
+    cluster.wait_replicated()
     assert {value for held in cluster.holdings(KEYS).values() for value in held} == {b"after"}
 
 
@@ -174,7 +174,7 @@ def test_a_paused_node_delays_no_client_and_declares_nobody_down(cluster: Cluste
         load.stop()
     assert set(load.outcomes()) == {"acknowledged"}, load.outcomes()
     assert load.slowest_s() < REQUEST_TIMEOUT_S + SLACK_S
-    cluster.wait_settled()
+    cluster.wait_replicated()
     load.check_replicas(cluster)
     downs = {node.name: int(node.info("ring")["respkv_downs"]) - before[node.name] for node in cluster.nodes}
     assert downs == {node.name: int(node is not paused) for node in cluster.nodes}

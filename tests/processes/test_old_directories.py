@@ -34,12 +34,12 @@ def test_a_restored_snapshot_brings_no_deleted_key_back(tmp_path):
     with running_cluster(tmp_path, count=3, directives=["--tombstone-grace", "1"]) as cluster:
         first, second, _ = cluster.nodes
         assert set(ask_all(first, [("SET", key, "v") for key in [*KEYS, b"kept"]])) == {b"OK"}
-        cluster.wait_settled()
+        cluster.wait_replicated()
         stop(second)
         snapshot = shutil.copytree(second.folder, tmp_path / "snapshot", copy_function=os.link)
         cluster.start()
         assert set(ask_all(first, [("DEL", key) for key in KEYS])) == {1}
-        cluster.wait_settled()
+        cluster.wait_replicated()
         wait_reaped(cluster)
         stop(second)
         shutil.rmtree(second.folder)
@@ -57,7 +57,7 @@ def test_a_forgotten_node_serves_nothing_from_its_old_directory(tmp_path):
     with running_cluster(tmp_path, count=3, directives=["--read-quorum", "one", "--write-quorum", "one"]) as cluster:
         first, last = cluster[0], cluster[2]
         assert set(ask_all(first, [("SET", key, "old") for key in KEYS])) == {b"OK"}
-        cluster.wait_settled()
+        cluster.wait_replicated()
         its_id = last.id
         stop(last)
         snapshot = shutil.copytree(last.folder, tmp_path / "snapshot", copy_function=os.link)
@@ -67,7 +67,7 @@ def test_a_forgotten_node_serves_nothing_from_its_old_directory(tmp_path):
         stop(last)
         wait_until("it is forgotten", lambda: first.ask("RESPKV", "FORGET", its_id) == b"OK")
         assert set(ask_all(first, [("DEL", key) for key in KEYS])) == {1}
-        cluster.wait_settled()
+        cluster.wait_replicated()
         shutil.rmtree(last.folder)
         snapshot.rename(last.folder)
         last.start()

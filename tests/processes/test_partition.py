@@ -209,7 +209,7 @@ def healed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Healed]:
                 if sides[index % 2].wire.ask("DEL", key) == 1:
                     deleted.append(key)
         cluster.wait_ready()
-        cluster.wait_settled()
+        cluster.wait_replicated()
         yield Healed(cluster, sides, deleted, tags)
 
 

@@ -38,7 +38,7 @@ def three_of_the_module(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cl
 def three(three_of_the_module: Cluster) -> Cluster:
     """Three nodes that sync each write before they acknowledge it."""
     three_of_the_module.start()
-    three_of_the_module.wait_settled()
+    three_of_the_module.wait_replicated()
     return three_of_the_module
 
 
@@ -48,7 +48,7 @@ def test_all_nodes_killed_at_once_lose_no_acknowledged_write(five: Cluster) -> N
         load.wait_more(1500)
         five.kill_all()
     five.start()
-    five.wait_settled()
+    five.wait_replicated()
     load.check_replicas(five)
 
 
@@ -96,7 +96,7 @@ def test_a_torn_log_loses_nothing_that_was_synced(three: Cluster) -> None:
     for node in three.nodes:
         assert "the last record of the log is incomplete and was removed" in node.log(), node.log_tail()
         assert node.info("respkv")["respkv_damages"] == "0"
-    three.wait_settled()
+    three.wait_replicated()
     load.check_replicas(three)
 
 
@@ -113,7 +113,7 @@ def test_a_node_with_a_damaged_log_counts_only_after_it_was_repaired(three: Clus
     with Load(three.nodes, name="damage", value_bytes=200) as load:
         load.wait_more(500)
         load.stop()
-    three.wait_settled()
+    three.wait_replicated()
     actor = damaged.info("respkv")["respkv_actor"]
     three.kill_all()
     path, end = durable_end(damaged)
@@ -135,7 +135,7 @@ def test_a_node_with_a_damaged_log_counts_only_after_it_was_repaired(three: Clus
         assert is_error(node.ask("SET", "damage0:0", "x"), "NOQUORUM")
     third.start()
     three.wait_ready()
-    three.wait_settled()
+    three.wait_replicated()
     load.check_replicas(three)
     # It has set aside what was left and copied all of it: what was found stays known, and the reason is the right one.
     wait_until(
@@ -163,7 +163,7 @@ def test_a_node_with_a_damaged_table_copies_what_it_lost(five: Cluster) -> None:
     with Load(five.nodes[:4], name="table", value_bytes=BIG_VALUE, pause_s=0.0) as load:
         load.wait_more(1500)
         load.stop()
-    five.wait_settled()
+    five.wait_replicated()
     node = five[4]
     wait_until("its tables have been written", lambda: int(node.info("respkv")["respkv_disk_flushes_total"]) > 0)
     node.kill()
@@ -179,7 +179,7 @@ def test_a_node_with_a_damaged_table_copies_what_it_lost(five: Cluster) -> None:
     said = node.log()[log_length:]
     assert "damaged" in said, node.log_tail()
     assert "complete: " in said, node.log_tail()
-    five.wait_settled()
+    five.wait_replicated()
     load.check_replicas(five)
     keys = five[0].ask("KEYS", "*")
     own = sum(node in five.preference_list(key)[:3] for key in keys)

@@ -22,6 +22,7 @@ KEYS_COUNT = 130
 @pytest.fixture(scope="module")
 def filled(shared_cluster: Cluster) -> Cluster:
     shared_cluster.start()
+    shared_cluster.restart_unfit()
     assert shared_cluster[0].ask("FLUSHALL") == b"OK"
     with shared_cluster[0].connect() as wire:
         assert set(wire.ask_all([("SET", f"key:{index}", "x" * (index + 1)) for index in range(KEYS_COUNT)])) == {b"OK"}

@@ -143,7 +143,7 @@ def test_a_dead_node_stops_no_client(cluster: Cluster, client: Any) -> None:
             assert plain.dbsize() == len(KEYS)
             assert len(set(plain.scan_iter())) == len(KEYS)
     cluster.start()
-    cluster.wait_settled()
+    cluster.wait_replicated()
     assert {client.get(key) for key in KEYS} == {b"after"}
     assert {value for held in cluster.holdings([key.encode() for key in KEYS]).values() for value in held} == {b"after"}
 

@@ -30,7 +30,7 @@ def wait_resized(cluster: Cluster, n: int) -> None:
 
 def check_copies(cluster: Cluster, load: Load, n: int) -> None:
     """Check that every node holds only its own keys, and answers for all keys."""
-    cluster.wait_settled()
+    cluster.wait_replicated()
     load.check_replicas(cluster, n=n)
     keys = cluster[0].ask("KEYS", "*")
     for node in cluster.nodes:
@@ -110,7 +110,7 @@ def test_a_node_that_was_down_for_too_long_is_rebuilt_without_its_old_data(tmp_p
         keys = [b"old:%d" % number for number in range(100)]
         with cluster[0].connect() as wire:
             assert set(wire.ask_all([("SET", key, "x") for key in keys])) == {b"OK"}
-        cluster.wait_settled()
+        cluster.wait_replicated()
         victim.kill()
         cluster.wait_seen_down(victim)
         with cluster[0].connect() as wire:

@@ -20,7 +20,7 @@ def test_status_says_when_the_old_data_of_a_full_disk_may_be_deleted(tmp_path, c
     with running_cluster(tmp_path, count=3, directives=("--ring-size", "16")) as cluster:
         first, second, full = cluster.nodes
         assert first.ask("SET", "k", "v") == b"OK"
-        cluster.wait_settled()
+        cluster.wait_replicated()
         full.kill()
         cluster.wait_seen_down(full)
         wait_until("it is marked", lambda: first.ask("RESPKV", "REBUILD", full.id) == b"OK")

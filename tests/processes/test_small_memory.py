@@ -33,14 +33,14 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
                 ("MSET", *chain.from_iterable(words[start : start + 50])) for start in range(0, KEYS_COUNT, 50)
             ]
             assert set(wire.ask_all(several)) == {b"OK"}
-        found.wait_settled()
+        found.wait_replicated()
         yield found
 
 
 @pytest.fixture(autouse=True)
 def whole(cluster: Cluster) -> None:
     cluster.start()
-    cluster.wait_settled()
+    cluster.wait_replicated()
 
 
 def values(cluster: Cluster, indices: list[int], *, node: int = 0) -> list[object]:
@@ -83,7 +83,7 @@ def test_commands_that_read_first_find_keys_that_are_not_in_memory(cluster: Clus
             b"first %d" % index for index in fourth
         ]
         assert set(wire.ask_all([("EXISTS", key(index)) for index in second])) == {0}
-    cluster.wait_settled()
+    cluster.wait_replicated()
     for number in range(3):
         assert set(values(cluster, first, node=number)) == {b"second"}
         assert set(values(cluster, second, node=number)) == {None}
@@ -92,7 +92,7 @@ def test_commands_that_read_first_find_keys_that_are_not_in_memory(cluster: Clus
         assert cluster[number].ask("DBSIZE") == KEYS_COUNT - len(second)
     with cluster[2].connect() as wire:
         assert set(wire.ask_all([("SET", key(index), f"first {index}") for index in indices])) == {b"OK"}
-    cluster.wait_settled()
+    cluster.wait_replicated()
     assert {node.ask("DBSIZE") for node in cluster.nodes} == {KEYS_COUNT}
 
 
@@ -108,7 +108,7 @@ def test_late_hints_do_not_replace_newer_values_on_disk(cluster: Cluster) -> Non
     with cluster[1].connect() as wire:
         assert set(wire.ask_all([("SET", key(index), "later") for index in indices[::2]])) == {b"OK"}
     cluster.wait_ready()
-    cluster.wait_settled()
+    cluster.wait_replicated()
     held = cluster.holdings([key(index) for index in indices])
     assert {value for index in indices[::2] for value in held[key(index)]} == {b"later"}
     assert {value for index in indices[1::2] for value in held[key(index)]} == {b"while away"}
@@ -128,7 +128,7 @@ def test_load_over_cold_keys_while_nodes_die(cluster: Cluster) -> None:
         load.wait_more(300)
         load.stop()
     assert set(load.outcomes()) == {"acknowledged"}, load.outcomes()
-    cluster.wait_settled()
+    cluster.wait_replicated()
     load.check_replicas(cluster)
     keys = [written for writer in load.clients for written in writer.acknowledged]
     with cluster[0].connect() as wire:
@@ -139,7 +139,7 @@ def test_load_over_cold_keys_while_nodes_die(cluster: Cluster) -> None:
 def test_all_of_it_is_there_after_a_crash(cluster: Cluster) -> None:
     cluster.kill_all()
     cluster.start()
-    cluster.wait_settled()
+    cluster.wait_replicated()
     assert {node.ask("DBSIZE") for node in cluster.nodes} == {KEYS_COUNT}
     indices = random.Random(5).sample(range(KEYS_COUNT), 2000)
     assert None not in values(cluster, indices)
@@ -153,7 +153,7 @@ def test_flushall_leaves_nothing_in_the_tables(cluster: Cluster) -> None:
         assert node.ask("DBSIZE") == 0
         assert set(values(cluster, list(range(0, KEYS_COUNT, 100)), node=number)) == {None}
     assert cluster[0].ask("SET", "cold:1", "new") == b"OK"
-    cluster.wait_settled()
+    cluster.wait_replicated()
     cluster.kill_all()
     cluster.start()
     assert {node.ask("DBSIZE") for node in cluster.nodes} == {1}

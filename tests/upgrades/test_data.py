@@ -59,7 +59,7 @@ def check_upgrade(cluster, expected, *, has_collections):
     assert contents.hints_held(cluster)
     assert contents.read(cluster[0], has_collections=has_collections) == expected["replies"]
     cluster.start()
-    cluster.wait_settled()
+    cluster.wait_replicated()
     assert len({node.ring().cluster for node in cluster.nodes}) == 1
     assert contents.placement(cluster[-1]) == expected["placement"]
     keys = [f"{place}:{number}" for place in contents.PLACES for number in range(contents.STRINGS_COUNT)]

@@ -85,7 +85,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_a_node_can_go_back(tmp_path, rel
             expected = read(cluster.running[0]) if number == len(steps) else None
             node.entry = entry
             cluster.start()
-            cluster.wait_settled()
+            cluster.wait_replicated()
         wait_until("the switch", lambda: first.ask("RESPKV", "FORMAT", 8) == b"OK")
         wait_until("all use it", lambda: set(map(format_of, cluster.nodes)) == {8})
         freeze(cluster)

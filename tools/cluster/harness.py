@@ -250,6 +250,16 @@ def _sees_up(node: NodeProcess, count: str) -> bool:
     return node.info("respkv")["respkv_nodes_up"] == count
 
 
+def _has_replicated(node: NodeProcess) -> bool:
+    info = node.info("respkv", "hints")
+    return info["respkv_batches_in_flight"] == "0" and info["respkv_hints_held"] == "0"
+
+
+def _sees_all_fit(node: NodeProcess) -> bool:
+    """Earlier releases lack the field."""
+    return node.info("respkv").get("respkv_nodes_unfit", "0") == "0"
+
+
 class Cluster:
     """Nodes that were started with the same `cluster-nodes`."""
 
@@ -336,14 +346,28 @@ class Cluster:
                 up = str(len(self.nodes) - len(gone))
                 wait_until(f"{node.name} sees {up} up", partial(_sees_up, node, up))
 
-    def wait_settled(self) -> None:
+    def wait_replicated(self) -> None:
         """Wait until no write is under way and no node holds hints."""
         for node in self.running:
-            wait_until(f"{node.name} holds no hint, and waits for no replica", lambda node=node: self._is_settled(node))  # type: ignore[misc]
+            wait_until(f"{node.name} holds no hint, and waits for no replica", partial(_has_replicated, node))
 
-    def _is_settled(self, node: NodeProcess) -> bool:
-        info = node.info("respkv", "hints")
-        return info["respkv_batches_in_flight"] == "0" and info["respkv_hints_held"] == "0"
+    def wait_settled(self) -> None:
+        """Wait until all writes are replicated and no running node is unfit, so that the first replicas lead.
+
+        After a pause or a partition, this takes a probation of 5 s or more. If only the data matters, use
+        `wait_replicated`.
+        """
+        for node in self.running:
+            wait_until(f"{node.name} sees no unfit node", partial(_sees_all_fit, node))
+        self.wait_replicated()
+
+    def restart_unfit(self) -> None:
+        """Restart the nodes that are unfit to lead. A new process is fit at once, and a probation can take minutes."""
+        for node in self.running:
+            if node.info("respkv").get("respkv_unfit") == "1":
+                node.kill()
+                node.start()
+                self.wait_ready()
 
     def preference_list(self, key: bytes) -> list[NodeProcess]:
         by_id = {node.id: node for node in self.nodes}

@@ -199,7 +199,7 @@ class Respkv(System):
 
     def wait_healed(self) -> None:
         self.cluster.wait_ready()
-        self.cluster.wait_settled()
+        self.cluster.wait_replicated()
 
     def wait_equal(self, keys: Iterable[str]) -> None:
         for key in keys:

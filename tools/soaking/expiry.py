@@ -203,7 +203,7 @@ def take_down(cluster: Cluster) -> None:
     """Kill the last node, and then delete keys that it has."""
     for name in (KEPT, DELETED):
         ask_witnesses(cluster[0], b"SET", name, VALUE)
-    cluster.wait_settled()
+    cluster.wait_replicated()
     cluster[-1].kill()
     cluster.wait_seen_down(cluster[-1])
     ask_witnesses(cluster[0], b"DEL", DELETED)

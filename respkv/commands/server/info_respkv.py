@@ -21,7 +21,6 @@ Fields = dict[str, Any]
 
 def _respkv(context: Context) -> Fields:
     statistics, facts, store, coordinator = context.statistics, context.facts, context.store, context.coordinator
-    states = [member.state for member in context.membership.members(context.turn.now)]
     clock_skew_ms = context.membership.clock_skew_ms(context.turn.wall_ms, context.turn.now)
     return {
         "node_id": context.me,
@@ -31,10 +30,7 @@ def _respkv(context: Context) -> Fields:
         "format": context.upgrades.in_use,
         "format_newest": context.upgrades.newest,
         "format_of_directory": context.cluster.directory_format,
-        "nodes_up": states.count(MemberState.UP),
-        "nodes_suspect": states.count(MemberState.SUSPECT),
-        "nodes_down": states.count(MemberState.DOWN),
-        "nodes_unknown": states.count(MemberState.UNKNOWN),
+        **_nodes(context),
         # The nodes whose answers count for quorums: they are reachable, have the same ring, and are not being rebuilt.
         "nodes_counting": len(coordinator.table.usable),
         "rebuilding": context.membership.application_value(context.me, "rebuilding") or 0,
@@ -78,6 +74,21 @@ def _respkv(context: Context) -> Fields:
         **context.indexing.info(),
         **dict(flatten("disk", facts.get("disk", {}))),
         **_regions(context),
+    }
+
+
+def _nodes(context: Context) -> Fields:
+    members, fitness = context.membership.members(context.turn.now), context.membership.fitness
+    states = [member.state for member in members]
+    live = {member.address.node for member in members if member.state in {MemberState.UP, MemberState.SUSPECT}}
+    return {
+        "nodes_up": states.count(MemberState.UP),
+        "nodes_suspect": states.count(MemberState.SUSPECT),
+        "nodes_down": states.count(MemberState.DOWN),
+        "nodes_unknown": states.count(MemberState.UNKNOWN),
+        "nodes_unfit": len(fitness.unfit & live),
+        "unfit": int(context.me in fitness.unfit),
+        "failovers_total": fitness.failovers_total,
     }
 
 
