@@ -37,8 +37,9 @@ Foundations
                          clocks and merging | the protocol | frames between nodes | slots and who holds them
 `config`                 directives
 `formats` | `databases`  the numbers of the formats of data and messages | the stored names of keys
-`errors` | `ids` | `metrics` | `compilation`
-                         errors with their replies | ids of nodes and actors | counters and histograms | mypyc
+`errors` | `ids` | `metrics` | `compilation` | `pulse`
+                         errors with their replies | ids of nodes and actors | counters and histograms | mypyc |
+                         the progress of long work
 """
 
 from __future__ import annotations

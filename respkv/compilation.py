@@ -94,6 +94,7 @@ _HOT_BY_PACKAGE: Final = {
 """From the lowest layer up. The server must import the last module, because `describe` looks at it."""
 HOT: Final = (
     "respkv.metrics",
+    "respkv.pulse",
     "respkv.databases",
     *(f"respkv.{package}.{name}" for package, names in _HOT_BY_PACKAGE.items() for name in names.split()),
 )

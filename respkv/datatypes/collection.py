@@ -47,6 +47,7 @@ from respkv.datatypes.kinds.table import COLLECTION_FORMS, KINDS, first_kind, ne
 from respkv.datatypes.types.deadlines import DEADLINES, deadlines_of, has_deadlines
 from respkv.datatypes.types.receipt_part import Receipts
 from respkv.datatypes.types.unions import BASE, is_union, string_of
+from respkv.pulse import PULSE
 from respkv.versions import vectors
 from respkv.versions.records import (
     ABSENT,
@@ -722,6 +723,7 @@ class Collection(Parts):
     def pack_elements(self) -> bytes:
         """Return the body of the record, which follows the identity."""
         cells = {kind: part.cells.together() for kind, part in self.parts.items() if part.cells}
+        PULSE.announce_bytes(self.packed_bytes())
         return _encode((cells, self.removed_early()))
 
     def removed_early(self) -> list[tuple[int, bytes, bytes]]:

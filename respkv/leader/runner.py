@@ -33,6 +33,7 @@ from respkv.leader.internal_names import ELSEWHERE, WAIT
 from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job, is_deletion
 from respkv.leader.notifications import EXPIRED
 from respkv.leader.summaries import Summaries
+from respkv.pulse import PULSE
 from respkv.resp.writer import INTERNAL_ERROR
 from respkv.transport.bounds import bytes_in
 from respkv.versions.records import is_collection
@@ -225,6 +226,7 @@ class CommandRunner:
 
     def execute(self, job: Job) -> None:
         """Call the function of a command."""
+        PULSE.announce(len(job.words))
         keyspace = self._keyspace
         keyspace.begin(job.keys, resp=job.resp, seen=job.seen)
         keyspace.note_partition(job.keys[0], job.partition)

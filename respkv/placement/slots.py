@@ -5,6 +5,8 @@ from __future__ import annotations
 from binascii import crc_hqx
 from typing import Final
 
+from respkv.pulse import PULSE
+
 SLOT_COUNT: Final = 16384
 _BRACE: Final = 0x7B
 """`b"{" in key` takes eight times as long, because Python first tries to use the bytes as a number."""
@@ -31,6 +33,7 @@ def key_slot(key: bytes) -> int:
 
     Source: Redis Cluster specification, "Keys hash tags".
     """
+    PULSE.step()
     if _BRACE in key:
         head, slot = _LAST_TAG.head_and_slot
         if key.startswith(head):

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, TypeVar
 
 from respkv.errors import Outcome, RefusalError
+from respkv.pulse import PULSE
 
 Name = TypeVar("Name")
 PART_BYTES: Final = 128
@@ -32,6 +33,7 @@ class Budget:
         self._outcome = outcome
 
     def spend(self, size: int) -> None:
+        PULSE.step()
         self.left_bytes -= size
         if self.left_bytes < 0:
             raise RefusalError(self._error, outcome=self._outcome)

@@ -11,6 +11,7 @@ from __future__ import annotations
 from functools import lru_cache
 
 from respkv.errors import ClientError
+from respkv.pulse import BYTES_PER_STEP, PULSE
 
 PATTERN_BYTES_MAX = 4096
 PATTERNS_KEPT = 1000
@@ -55,6 +56,7 @@ class _Classes:
         # Bit i is set if the last i + 1 bytes match the first i + 1 places.
         state = 0
         for place in range(position, end):
+            PULSE.step()
             state = (state << 1 | 1) & masks[text[place]]
             if state & goal:
                 return place + 1 - len(self._places)
@@ -66,6 +68,7 @@ Segment = bytes | _Classes
 
 def matches(pattern: bytes, text: bytes) -> bool:
     """Return whether the pattern matches the whole text. Raises ClientError if the pattern is too long."""
+    PULSE.announce_bytes(len(pattern) + len(text) + BYTES_PER_STEP)
     if pattern == b"*":
         return True
     if len(pattern) > PATTERN_BYTES_MAX:

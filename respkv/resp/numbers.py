@@ -14,6 +14,7 @@ from fractions import Fraction
 from typing import Final
 
 from respkv.errors import ClientError, NotAFloatError, NotAnIntegerError
+from respkv.pulse import PULSE
 
 INTEGER_MIN: Final = -(2**63)
 INTEGER_MAX: Final = 2**63 - 1
@@ -149,6 +150,7 @@ def parse_double(data: bytes, text: str = "") -> float:
 
     Refuse what is too great or too small for a double. `text` is as above.
     """
+    PULSE.step()
     if data.isdigit() and len(data) < 300:
         return float(data)
     if _is_float(data):
@@ -175,6 +177,7 @@ def parse_bound(data: bytes) -> float | None:
 
 def format_double(number: float) -> bytes:
     """Format a score like Redis 7.2: the fewest digits that represent it exactly, usually without an exponent."""
+    PULSE.step()
     if -_WHOLE_MAX <= number <= _WHOLE_MAX:
         whole = int(number)
         if whole == number:

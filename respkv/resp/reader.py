@@ -22,6 +22,7 @@ from typing import Final
 
 from respkv.config.quoting import split_words
 from respkv.errors import NotAnIntegerError, ProtocolError
+from respkv.pulse import BYTES_PER_STEP, PULSE
 from respkv.resp.numbers import parse_integer
 from respkv.resp.pipeline import ASTERISK, take_commands
 
@@ -103,6 +104,7 @@ class RequestReader:
             if len(held) < self._bulk_bytes + 2:
                 self.pending_bytes += len(data)
                 return
+            PULSE.announce_bytes(self._bulk_bytes)
             # Copy the value only once, because it can be long.
             with memoryview(held) as view:
                 value, rest = bytes(view[: self._bulk_bytes]), bytes(view[self._bulk_bytes :])
@@ -243,6 +245,7 @@ class RequestReader:
         return line_end + 1
 
     def _complete(self, commands: list[list[bytes]]) -> None:
+        PULSE.announce(max(len(self._words), self._command_bytes // BYTES_PER_STEP))
         commands.append(self._words)
         self._words = []
         self._command_bytes = 0

@@ -9,6 +9,7 @@ from typing import Final
 
 from librt.strings import read_u16_be
 
+from respkv.pulse import PULSE
 from respkv.resp.numbers import read_integer
 
 # The first bytes of replies. Compiled, a search in these creates no objects.
@@ -59,6 +60,7 @@ def _line_end(data: bytes, position: int) -> int:
 def _end_of(data: bytes, position: int, wanted: int) -> int:
     """Return the end of `wanted` replies that begin at a position, or -1 if one is malformed or incomplete."""
     while wanted:
+        PULSE.step()
         if position + 2 >= len(data) or wanted > len(data):
             return -1
         kind = data[position]
@@ -106,6 +108,7 @@ def blobs_in(reply: bytes) -> list[bytes]:
     found: list[bytes] = []
     position = 0
     while position < len(reply):
+        PULSE.step()
         end = _line_end(reply, position)
         kind, text = reply[position], reply[position + 1 : end]
         position = end + 2

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Final
 
+from respkv.pulse import PULSE
 from respkv.resp.numbers import format_double
 
 OK: Final = b"+OK\r\n"
@@ -49,6 +50,7 @@ def bulk(value: bytes | None, resp: int = 2) -> bytes:
     size = len(value)
     if size < 1024:
         return b"%b%b\r\n" % (_BULK_HEADERS[size], value)
+    PULSE.announce_bytes(size)
     return b"$%d\r\n%b\r\n" % (size, value)
 
 
@@ -57,6 +59,7 @@ def bulk_from(data: bytes, start: int) -> bytes:
     size = len(data) - start
     if size < 1024:
         return b"%b%b\r\n" % (_BULK_HEADERS[size], data[start:])
+    PULSE.announce_bytes(size)
     return b"".join((b"$%d\r\n" % size, memoryview(data)[start:], b"\r\n"))
 
 
@@ -71,6 +74,7 @@ def null_array(resp: int) -> bytes:
 
 
 def array(parts: Sequence[bytes]) -> bytes:
+    PULSE.announce(len(parts))
     return b"".join([b"*%d\r\n" % len(parts), *parts])
 
 
@@ -84,6 +88,7 @@ def bulk_mapping(words: list[bytes], resp: int) -> bytes:
 
 
 def _bulks_behind(header: bytes, values: Sequence[bytes | None], resp: int) -> bytes:
+    PULSE.announce(len(values))
     parts = [header]
     for value in values:
         if value is None:
@@ -97,6 +102,7 @@ def _bulks_behind(header: bytes, values: Sequence[bytes | None], resp: int) -> b
 
 
 def mapping(pairs: Sequence[tuple[bytes, bytes]], resp: int) -> bytes:
+    PULSE.announce(len(pairs))
     body = b"".join([part for pair in pairs for part in pair])
     return b"%%%d\r\n%b" % (len(pairs), body) if resp == 3 else b"*%d\r\n%b" % (2 * len(pairs), body)
 
@@ -139,6 +145,7 @@ def status_set(texts: Iterable[str], resp: int) -> Encoded:
 
 def encode(value: object, resp: int) -> bytes:
     """Encode a nested Python value. This is slower than the functions above."""
+    PULSE.step()
     match value:
         case None:
             return null(resp)

@@ -24,6 +24,7 @@ from typing import Any, Final, NoReturn
 from lupa.lua51 import LuaError, LuaRuntime  # type: ignore[import-untyped]
 
 from respkv.errors import ClientError, RefusalError, as_text
+from respkv.pulse import PULSE, STEPS_PER_BEAT
 from respkv.resp.numbers import digits, end_of_number, format_double, read_integer
 from respkv.resp.writer import NULL_2, OK, bulk, bulks, integer
 from respkv.scripting.bytecode import without_tail_calls
@@ -34,6 +35,7 @@ _ARGUMENTS_MAX: Final = 1000
 _RESERVED_BYTES: Final = 4 * 1024 * 1024
 """What a call may need besides its arguments. Lua keeps a table of the objects that Python holds, and doubles it when
 it is full. This is enough for 100,000 scripts."""
+_SOURCE_BYTES_PER_STEP: Final = 16
 _BYTES_PER_VALUE: Final = 64
 """What a value takes besides its own bytes."""
 _SHORT_REPLY_BYTES: Final = 64 * 1024
@@ -253,6 +255,7 @@ class Interpreter:
         return own
 
     def _compile(self, text: bytes, name: bytes, *, error: str) -> bytes:
+        PULSE.announce(len(text) // _SOURCE_BYTES_PER_STEP)
         bytecode, problem = self._create(b"compile", text, name)
         if not bytecode:
             raise ClientError(f"{error}: {as_text(problem)}")
@@ -307,6 +310,7 @@ class Interpreter:
             reply = self._caller.call(line, self._resp) if line else _NO_ARGUMENTS
             if len(reply) > _SHORT_REPLY_BYTES and not self._has_room(len(reply)):
                 self._caller.refuse(RefusalError("not enough memory"))
+            PULSE.announce_bytes(len(reply))
             kind = reply[0]
             if kind == _BULK and reply != NULL_2:
                 return reply[end_of_number(reply, 2, _LINE_END) + 2 : -2]
@@ -346,6 +350,7 @@ class Interpreter:
 
     def _ask_is_stopped(self) -> bool:
         try:
+            PULSE.step(STEPS_PER_BEAT)
             return self._caller is not None and self._caller.is_over()
         except BaseException as error:
             self._failure = error

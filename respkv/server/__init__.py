@@ -9,6 +9,7 @@
 `open_files`    divides the limit on open files among clients and the tables.
 `crashes`       remembers the bugs that have stopped the node.
 `reactor`       runs the turns of the node.
+`heartbeats`    tells peers that the node is alive while long work holds up its turns.
 `sockets`       watches all sockets, from one epoll object.
 `clients`       has the connections of clients, with their limits.
 `unix_socket`   listens on the Unix socket, and removes its file.

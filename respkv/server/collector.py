@@ -14,6 +14,8 @@ from __future__ import annotations
 import gc
 import time
 
+from respkv.pulse import PULSE
+
 INTERVAL_S = 0.1
 GROWTH_MIN = 700
 """A run needs this many more objects than the last one has left. So an idle node has few runs."""
@@ -44,6 +46,7 @@ class Collector:
         if gc.get_count()[0] < GROWTH_MIN and now < self._ran_at + INTERVAL_MAX_S:
             return
         self._ran_at = now
+        PULSE.announce(gc.get_count()[0])
         started = time.thread_time()
         gc.collect()
         if time.thread_time() - started > SLOW_S:

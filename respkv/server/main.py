@@ -223,8 +223,9 @@ def _connect(reactor: Reactor, tables: Tables, disk: Disk, *, on_failure: Callab
     """Give a node the functions with which it uses the tables within a turn."""
 
     def read_row(partition: int, key: bytes) -> bytes | None:
+        began = time.monotonic()
         row = tables.get_row(partition, key)
-        reactor.after_read()
+        reactor.heartbeats.after_read(time.monotonic() - began)
         return row
 
     node = reactor.sockets.node
@@ -330,7 +331,8 @@ async def _shells(reactor: Reactor, origin: Origin, archive: ArchiveProcess, on_
             reload_certificates, reactor.peers.certificates, reactor.sockets.settings, reactor.sockets.on_event
         )
         on_ready()
-        await reactor.run()
+        with reactor.heartbeats.listening(may_interrupt=reactor.is_in_node):
+            await reactor.run()
         nursery.cancel_scope.cancel()
 
 

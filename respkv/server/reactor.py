@@ -5,12 +5,11 @@ system call and a log write are needed once per turn, and not once per request.
 
 Rule 1: The log is written before any frame or reply of its turn is sent.
 Rule 2: The node decides. The classes of the sockets only limit how much is read and buffered.
-Rule 3: While reads of large collections hold up the turns, peers are told that this node is alive (`after_read`).
+Rule 3: While long work holds up the turns, peers are told that this node is alive (see `heartbeats`).
 """
 
 from __future__ import annotations
 
-import math
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -18,17 +17,18 @@ from typing import Final
 
 import trio
 
-from respkv.cluster.detector import BUSY_INTERVAL_S
 from respkv.node import turns
+from respkv.pulse import PULSE
 from respkv.server.clients import Clients
 from respkv.server.collector import Collector
 from respkv.server.disk import Disk
+from respkv.server.heartbeats import MEASURE_INTERVAL_S, Heartbeats
 from respkv.server.peers import Peers
 from respkv.server.shares import ShareFiles
 from respkv.server.snapshots import SnapshotProcess
 from respkv.server.sockets import Sockets
 from respkv.server.syncs import SyncSender
-from respkv.transport.frames import BUSY
+from respkv.transport.frames import BUSY, BUSY_FORMAT
 
 EVENTS_PER_TURN_MAX: Final = 512
 POLL_S: Final = 0.005
@@ -63,8 +63,11 @@ class Reactor:
         """When the sockets were last polled."""
         self._shared_at = 0.0
         """When other tasks last had a chance to run."""
-        self._busy_due = math.inf
-        """From when on a read that ends within the present turn makes this node send `BUSY`."""
+        self.heartbeats = Heartbeats(self._send_busy)
+        self._measure_at = 0.0
+        """The first turn after this time tells `heartbeats` that it begins."""
+        self._is_in_node = False
+        """Whether `Node.turn` runs. It never uses the links, so a heartbeat may interrupt it anywhere."""
         self._collector = Collector()
         self._threads_count = 0
 
@@ -103,11 +106,13 @@ class Reactor:
                 self._collector.tick(ready_since)
                 collect_at = self._collector.due
 
-    def after_read(self) -> None:
-        """Send a sign of life if the turn has taken long. A disk that does not answer at all keeps the node silent."""
-        now = _monotonic()
-        if now >= self._busy_due:
-            self._busy_due = now + BUSY_INTERVAL_S
+    def is_in_node(self) -> bool:
+        return self._is_in_node
+
+    def _send_busy(self) -> None:
+        node = self.sockets.node
+        # Releases before 0.7.0 would take it for a frame of a node without a ring. They cannot run in format 8.
+        if node.upgrades.in_use >= BUSY_FORMAT or node.membership.fitness.is_understood():
             for link in list(self.peers.links.values()):
                 link.send_control(BUSY)
 
@@ -115,14 +120,19 @@ class Reactor:
         arrivals = self.sockets.take()
         node = self.sockets.node
         started = _monotonic()
-        self._busy_due = started + BUSY_INTERVAL_S
+        if started >= self._measure_at:
+            self._measure_at = started + MEASURE_INTERVAL_S
+            self.heartbeats.begin_turn(started)
+        self._is_in_node = True
         departures = node.turn(started, _time_ns() // 1_000_000, arrivals, late_s=started - ready_since)
+        self._is_in_node = False
         self.disk.obey(departures)
         links = self.peers.links
         if departures.frames:
             for peer, frame in departures.frames:
                 link = links.get(peer)
                 if link is not None:
+                    PULSE.announce_bytes(len(frame))
                     link.send(frame)
         if departures.replies:
             clients = self.clients.by_id

@@ -465,7 +465,7 @@ class Process(Machine):
             self._schedule.after(number * BUSY_INTERVAL_S, self._send_busy, self.incarnation)
 
     def _send_busy(self, incarnation: int) -> None:
-        """Do what `Reactor.after_read` does."""
+        """Do what `server.heartbeats` does."""
         if self.is_running(incarnation) and self.stopped_until <= self._schedule.now:
             for peer in list(self.links):
                 self._send(peer, BUSY, control=True)

@@ -33,6 +33,7 @@ from respkv.datatypes.collection import MERGED, Collection, open_record, without
 from respkv.datatypes.packed import ALIKE, merged, replaces
 from respkv.datatypes.packed_hashes import after_field_write
 from respkv.placement.layout import Layout
+from respkv.pulse import PULSE
 from respkv.storage import collection_freeze
 from respkv.storage.cached_rows import CachedRows
 from respkv.storage.changes import Feed
@@ -174,6 +175,7 @@ class Store:
 
     def get_many(self, partitions: list[int], keys: list[bytes]) -> list[bytes]:
         """Return what `get` returns for each key, given the keys' partitions."""
+        PULSE.announce(len(keys))
         records = [self.held(partitions[index], key) for index, key in enumerate(keys)]
         return [record[: context_end(record)] if is_collection(record) else record for record in records]
 
@@ -273,6 +275,7 @@ class Store:
         return self.merge_many([self.layout.partition(key) for key in pairs[::2]], pairs)
 
     def merge_many(self, partitions: list[int], pairs: list[bytes]) -> list[int]:
+        PULSE.announce(len(partitions))
         return [
             index
             for index, partition in enumerate(partitions)

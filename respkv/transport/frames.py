@@ -52,8 +52,10 @@ MESSAGE_HEADER_BYTES: Final = 9
 INLINE_BYTES_MAX: Final = 240
 """A `BytesWriter` takes a body of this length and its header without allocating a buffer."""
 BUSY: Final = bytes(HEADER_BYTES)
-"""The frame that a node sends from within a long turn of reads, to show that it is alive. It tells nothing else,
-because the log of that turn is not written yet. Only large collections of format 8 are read in that way."""
+"""The frame that a node sends from within long work, to show that it is alive. It tells nothing else, because the log
+of that turn is not written yet."""
+BUSY_FORMAT: Final = 8
+"""All releases that read this format know `BUSY`."""
 
 Message = tuple[int, int, bytes]
 

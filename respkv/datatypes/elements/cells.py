@@ -27,6 +27,7 @@ from typing import Any, Final
 import msgspec
 
 from respkv.datatypes.elements.causal_context import FOLDER
+from respkv.pulse import PULSE
 from respkv.versions.records import (
     ABSENT,
     ACTOR_AT,
@@ -68,6 +69,7 @@ _EXACT: Final = Context(prec=10_000)
 
 def read_body(record: bytes) -> Body:
     """Decode the body of a record for validation, and cache it for the merge. Raises msgspec.MsgspecError."""
+    PULSE.announce_bytes(len(record))
     body = decode(record[context_end(record) :])
     _last_read[0] = record, body
     return body
@@ -89,6 +91,7 @@ def take_short_body(record: bytes) -> Body:
     """Return a record's body without expanding its overwritten entries. Uses the cache of `read_body`."""
     last_record, last_body = _last_read[0]
     if record is not last_record:
+        PULSE.announce_bytes(len(record))
         return decode(record[context_end(record) :])
     _last_read[0] = _NOTHING_READ
     body: Body = last_body
@@ -139,6 +142,7 @@ def without(cell: Cell, versions: list[bytes]) -> Cell | None:
 
 def entries_of(cell: Cell) -> tuple[list[bytes], list[bytes]]:
     """Return (values, totals). An absent cell (None) has none."""
+    PULSE.step()
     if cell is None:
         return [], []
     if isinstance(cell, bytes):

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from respkv.datatypes.elements.units import NO_PLACES, UNIT_BYTES, Account, Page, Summary, Unit, index_of, prefixes_of
+from respkv.pulse import PULSE
 
 UNITS_MAX = 64
 """With more units a page is split. It is not `Final`, because the simulator changes it in compiled files, too."""
@@ -59,6 +60,7 @@ class Directory:
     # --- reading
 
     def unit_at(self, place: bytes) -> Unit:
+        PULSE.step()
         if self.only is not None:
             return self.only
         self._page_at = index_of(self._bounds, self._prefixes, place)
@@ -85,6 +87,7 @@ class Directory:
         at = (bisect_left(inner, place) if place else len(inner)) if is_before else page.index_of(place)
         low = inner[at - 1] if at else outer[number - 1] if number else b""
         high = inner[at] if at < len(inner) else outer[number] if number < len(outer) else b""
+        PULSE.step(units[at].count)
         return low, high, units[at]
 
     def edge(self, *, is_last: bool) -> Unit:
@@ -133,6 +136,7 @@ class Directory:
         """Return the units that hold the ranks [start, stop), each with the rank of its first element."""
         if self.only is not None:
             return [(0, self.only)] if start < min(stop, self.count) else []
+        PULSE.announce(max(min(stop, self.count) - start, 0))
         pages, number, before = self._pages, 0, 0
         if start > self.count // 2:
             number, before = len(pages), self.count
@@ -244,6 +248,7 @@ class Directory:
 
     def grow(self, unit: Unit, count: int, size: int) -> None:
         """Record that the owned unit has gained `count` elements and `size` bytes. Both may be negative."""
+        PULSE.step()
         unit.count += count
         unit.packed_bytes += size
         self.count += count
@@ -382,6 +387,7 @@ class Directory:
     def free(self, pages_max: int) -> bool:
         """Free up to `pages_max` pages of a directory that is no longer needed. Returns whether pages remain."""
         for _ in range(min(pages_max, len(self._pages))):
+            PULSE.step(UNITS_MAX)
             page = self._pages.pop()
             for unit in page.units:
                 unit.drop()

@@ -24,6 +24,7 @@ from respkv.datatypes.elements.directory import Directory
 from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.receipts import remainder
 from respkv.datatypes.elements.sections import Cells, as_section
+from respkv.pulse import PULSE
 from respkv.versions.records import ACTOR_AT, VERSION_BYTES, have_same, stamp_at
 
 
@@ -329,6 +330,7 @@ def delta_of(
     gone: list[tuple[int, bytes, bytes]] = []
     overwritten: list[bytes] = []
     for place, (name, cell) in enumerate(changes.after.items()):
+        PULSE.step()
         old = changes.before[place]
         if cell is not None:
             changed[name] = cell

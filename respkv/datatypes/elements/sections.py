@@ -22,6 +22,7 @@ from respkv.datatypes.elements.cells import Cell, anchors_in, entries_of, versio
 from respkv.datatypes.elements.directory import Directory
 from respkv.datatypes.elements.packed_units import MISSING, PACKED_USES_MAX, UNKNOWN, cell_at, find_cell, with_cell
 from respkv.datatypes.elements.units import CONTAINER_BYTES, DIGESTS, LAST_STAMP, NO_PLACES, Unit
+from respkv.pulse import PULSE
 from respkv.versions.records import stamp_at
 
 CELLS_MAX = 256
@@ -79,6 +80,7 @@ class Section(Unit):
         self.is_used = True
         cells = self.cells
         if cells is None:
+            PULSE.step(self.count)
             cells = self.cells = _decode(self.packed or self.read())
             self.packed = b""
             self.note_opened()
@@ -135,9 +137,11 @@ class Section(Unit):
 
     def view(self) -> dict[bytes, Cell]:
         """Return the cells without keeping them open."""
+        PULSE.step(self.count)
         return _decode(self.packed or self.read()) if self.cells is None else self.cells
 
     def pack(self) -> bytes:
+        PULSE.announce_bytes(self.packed_bytes)
         return (self.packed or self.read()) if self.cells is None else _encode(self.cells)
 
     def unpack(self, packed: bytes) -> None:
@@ -369,6 +373,7 @@ class Cells(Directory):
 
     def _split(self, section: Section) -> None:
         """Split a section into equal sections, each about half of the maximum size or somewhat more."""
+        PULSE.announce(section.count)
         cells = section.open()
         names = sorted(cells) if self._is_ordered else sorted(cells, key=_digest)
         parts_count = max(2 * section.packed_bytes // SECTION_BYTES_MAX, 2 * section.count // CELLS_MAX, 2)
@@ -484,6 +489,7 @@ class Cells(Directory):
 
 
 def size_of(cell: Cell) -> int:
+    PULSE.step()
     if isinstance(cell, bytes):
         return len(cell)
     size = 0

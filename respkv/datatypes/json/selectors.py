@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 from respkv.datatypes.json.regex_automaton import Automaton
 from respkv.datatypes.json.texts import Json
 from respkv.errors import RefusalError
+from respkv.pulse import PULSE
 
 Location: TypeAlias = tuple[str | int, ...]
 """The names and indexes from the root to a value. Indexes are not negative."""
@@ -35,6 +36,7 @@ class Search:
         return STEPS_MAX - self._steps_left
 
     def charge(self, steps: int) -> None:
+        PULSE.step(steps)
         self._steps_left -= steps
         if self._steps_left < 0:
             raise RefusalError(f"the path needs more than {STEPS_MAX} steps in this document")
@@ -268,6 +270,7 @@ class RegexMatch(Condition):
 
 def are_equal(left: Json, right: Json, search: Search) -> bool:
     """Compare two JSON values. Unlike Python's `==`, this distinguishes `true` from 1."""
+    PULSE.step()
     search.charge(_steps_to_compare(left))
     if not _are_of_one_type(left, right):
         return False

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from respkv.errors import ClientError, RefusalError
+from respkv.pulse import PULSE
 
 Json: TypeAlias = Any
 """A plain value: a dict with keys of str, a list, str, int, float, bool or None."""
@@ -20,6 +21,8 @@ INTEGER_MIN: Final = -(1 << 63)
 INTEGER_MAX: Final = (1 << 64) - 1
 """Integers outside this range become doubles, as in Redis."""
 
+_BYTES_PER_STEP: Final = 8
+"""A short text can hold many values, and each becomes an object."""
 _decode: Final = msgspec.json.Decoder().decode
 _encode: Final = msgspec.json.Encoder().encode
 _OUTLINE: Final = bytes(
@@ -44,6 +47,7 @@ def decode(text: bytes, *, bytes_max: int = TEXT_BYTES_MAX) -> Json:
     """Return the value of a client's text. Raises ClientError if it is malformed, too long or too deep."""
     if len(text) > bytes_max:
         raise too_large()
+    PULSE.announce(len(text) // _BYTES_PER_STEP)
     try:
         value = _decode(text)
     except RecursionError:
@@ -60,15 +64,19 @@ def decode(text: bytes, *, bytes_max: int = TEXT_BYTES_MAX) -> Json:
 
 def decode_stored(text: bytes) -> Json:
     """Return the value of a text that `encode` has made."""
+    PULSE.announce(len(text) // _BYTES_PER_STEP)
     return _decode(text)
 
 
 def encode(value: Json) -> bytes:
-    return _encode(value)
+    text = _encode(value)
+    PULSE.step(1 + len(text) // _BYTES_PER_STEP)
+    return text
 
 
 def pieces_of(value: Json, *, indent: bytes, newline: bytes, space: bytes) -> Iterator[bytes]:
     """Yield the JSON of a value, formatted with INDENT, NEWLINE and SPACE. It can be far longer than the document."""
+    PULSE.step()
     if not value or not isinstance(value, (dict, list)):
         yield _encode(value)
         return
@@ -97,6 +105,7 @@ def depth_of(value: Json) -> int:
 
 
 def _without_huge_integers(value: Json) -> Json:
+    PULSE.step()
     if isinstance(value, dict):
         return {name: _without_huge_integers(member) for name, member in value.items()}
     if isinstance(value, list):

@@ -34,6 +34,7 @@ from respkv.datatypes.types.filter_layers import (
     next_layer,
 )
 from respkv.errors import RefusalError
+from respkv.pulse import PULSE
 from respkv.versions.records import VERSION_BYTES
 
 PIECE: Final = b"p"
@@ -147,6 +148,7 @@ class Batch:
 
     def add(self, item: bytes) -> bool | None:
         """Add an item. Returns whether it is new, or None if it is new but the filter is full."""
+        PULSE.step()
         start, step = self._hashes_of(item)
         if self._has(start, step):
             return False
@@ -179,6 +181,7 @@ class Batch:
 
     def _has(self, start: int, step: int) -> bool:
         for prefix, hashes, bits in self._shapes:
+            PULSE.step()
             hashed, left = start, hashes
             while left:
                 place = hashed % bits

@@ -19,6 +19,7 @@ from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.directory import Directory
 from respkv.datatypes.elements.packed_units import PACKED_USES_MAX, UNKNOWN, find_member, with_member, without_member
 from respkv.datatypes.elements.units import CONTAINER_BYTES, NO_PLACES, Unit
+from respkv.pulse import PULSE
 
 MEMBER_BYTES: Final = 50
 """The memory overhead of a member, in addition to its length."""
@@ -155,6 +156,7 @@ class Ranking(Directory):
     __slots__ = ()
 
     def __init__(self, members: list[bytes]) -> None:
+        PULSE.announce(len(members))
         members.sort()
         block = Block(members)
         super().__init__(block)
@@ -209,6 +211,7 @@ class Ranking(Directory):
 
     def remove_all(self, removed: list[bytes]) -> None:
         """Remove many members. Members that are adjacent in a block are removed together."""
+        PULSE.announce(len(removed))
         removed.sort()
         at = 0
         while at < len(removed):

@@ -27,6 +27,7 @@ from respkv.node.membership.topology import Topology
 from respkv.node.peers.late_calls import LateCalls
 from respkv.pubsub.messages import Messages
 from respkv.pubsub.tracking import Tracking
+from respkv.pulse import PULSE
 from respkv.regions.entrance import Entrance
 from respkv.repair.hints.handoff import Handoff
 from respkv.transport import codec, frames
@@ -115,6 +116,7 @@ class FrameHandlers:
             # It does not end the silence of rule 1: the requests of that long turn will be old when they arrive.
             self._membership.heard_busy(peer, turn.now)
             return
+        PULSE.announce_bytes(len(frame))
         stamp, epoch, config_hash = frames.unpack_header(frame)
         if stamp > self._clock.last:
             if stamp > highest_credible(turn.wall_ms):

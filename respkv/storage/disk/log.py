@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Final
 
 from respkv.errors import StorageError
+from respkv.pulse import PULSE
 from respkv.storage.disk.files import sync_data, sync_directory, write_all
 from respkv.storage.disk.holds import keep_in_holds
 from respkv.storage.disk.log_recovery import LogRecovery
@@ -105,6 +106,7 @@ class CommitLog:
             parts.append(body)
             offset += RECORD_OVERHEAD_BYTES + len(body)
         total_bytes = offset - segment.size_bytes
+        PULSE.announce_bytes(total_bytes)
         try:
             if len(parts) > _VECTOR_LEN_MAX:
                 parts = [b"".join(parts)]

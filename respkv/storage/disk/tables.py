@@ -36,6 +36,7 @@ from typing import Final, cast
 import rocksdict
 
 from respkv.errors import DamageError, StorageError
+from respkv.pulse import PULSE
 from respkv.storage.disk.files import make_directory
 from respkv.storage.freeze import BATCH_BYTES, META_PARTITION, Row, from_tables, in_tables
 from respkv.storage.newest_stamp import NEWEST_KEY, NewestStamp
@@ -285,6 +286,7 @@ class Tables:
             if record is None:
                 delete(key)
             else:
+                PULSE.announce_bytes(len(record))
                 put(key, record)
         with _explained("write to the tables"):
             try:
