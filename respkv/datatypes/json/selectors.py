@@ -270,7 +270,6 @@ class RegexMatch(Condition):
 
 def are_equal(left: Json, right: Json, search: Search) -> bool:
     """Compare two JSON values. Unlike Python's `==`, this distinguishes `true` from 1."""
-    PULSE.step()
     search.charge(_steps_to_compare(left))
     if not _are_of_one_type(left, right):
         return False

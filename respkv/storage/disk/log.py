@@ -101,6 +101,7 @@ class CommitLog:
         offset = segment.size_bytes
         parts: list[bytes] = []
         for kind, body in records:
+            PULSE.step()
             assert len(body) <= BODY_BYTES_MAX
             parts.append(pack_record_header(body, kind=kind, seed=seed, offset=offset))
             parts.append(body)
