@@ -8,6 +8,7 @@
 `status_summary`    has its lines about the margin, memory, indexes and the archive
 `status_shards`     has its table and warnings about the shards of database 0
 `status_warnings`   has its warnings and notes
+`fitness_warnings`  has those about nodes that are unfit to lead, and connections that do not work
 `link_warnings`     has those about an unfinished change of the password, the secret, TLS or certificates
 `machine_warnings`  has those about copies that share a machine
 `directive_warnings`  has those about `hold-format`, and files that ask for a linearizable database

@@ -27,6 +27,7 @@ from respkv.cli.probe import NO_ANSWER, NOT_READY, READY, fields_of
 from respkv.cli.probe_connection import CommandRefusedError, NoAnswerError, PasswordRefusedError, ProbeConnection
 from respkv.cli.probe_target import Target, target_of
 from respkv.client.replies import why_not_ready
+from respkv.cluster.fitness import PROBATION
 from respkv.cluster.published import GOSSIP_S
 from respkv.commands.cluster.reports import Node, Status
 from respkv.config.quoting import printable, printable_lines
@@ -162,6 +163,9 @@ def _problem_of(node: Node) -> str:
         return f"has yet to count {node.survey_percent_left} % of its keys"
     if node.refuses_writes:
         return f"stores no writes: {node.refuses_writes}"
+    # A node on probation stores and votes, and leads at once if no other replica can.
+    if node.problem is not None and node.problem.kind != PROBATION:
+        return f"has a problem: {node.problem.text}"
     if node.hints_held_for:
         return f"has yet to receive {node.hints_held_for} hints"
     return "has missed writes, and waits for anti-entropy or `respkv repair`" if node.behind else ""

@@ -99,7 +99,7 @@ def table(status: Status) -> Table:
         grid.add_column("Archive", justify="right", no_wrap=True)
     for node in status.nodes:
         grid.add_row(
-            Text(shown_state(node), style="" if node.has_left else STYLES.get(node.state, "")),
+            Text(shown_state(node), style=_style_of(node)),
             node.name,
             str(Address(node.host, node.port)),
             *([node.region] if has_regions else []),
@@ -114,6 +114,10 @@ def table(status: Status) -> Table:
             *([shown_archive(node)] if has_archive else []),
         )
     return grid
+
+
+def _style_of(node: Node) -> str:
+    return "" if node.has_left else STYLES.get("suspect" if node.unfit else node.state, "")
 
 
 def shown_archive(node: Node) -> str:
@@ -175,4 +179,6 @@ def shown_state(node: Node) -> str:
     """Return the state of a node, or what it is doing if it is up."""
     if node.has_left or (node.state == "up" and node.standing != "member"):
         return node.standing
-    return "rebuilding" if node.rebuilding and node.state == "up" else node.state
+    if node.state != "up":
+        return node.state
+    return "rebuilding" if node.rebuilding else "unfit" if node.unfit else node.state

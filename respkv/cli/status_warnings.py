@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from rich.text import Text
 
 from respkv.cli.directive_warnings import consistency_warnings, hold_notes
+from respkv.cli.fitness_warnings import fitness_warnings
 from respkv.cli.link_warnings import link_warnings
 from respkv.cli.machine_warnings import machine_warnings
 from respkv.cli.output import warning
@@ -198,6 +199,7 @@ def archive_warnings(status: Status) -> list[Text]:
 def warnings(status: Status) -> list[Text]:
     down = [node for node in status.nodes if node.state == "down" and not node.has_left]
     lines = region_warnings(status, down) + database_warnings(status.databases) + shard_warnings(status)
+    lines += fitness_warnings(status)
     rebuilding = [
         f"{node.name} ({node.rebuild.percent}% copied)" if node.rebuild else node.name
         for node in status.nodes

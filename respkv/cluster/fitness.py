@@ -268,17 +268,17 @@ class Fitness:
     # --- For operators.
 
     def problem_of(self, node: NodeId) -> Problem | None:
-        """Return why a member is unfit, or a fault that it reports about itself."""
+        """Return what is wrong with a member. It need not be unfit: one complaint is enough, or a fault of its own."""
         if node not in self._members:
             return None
         for kind, text in sorted(self.faults_of(node).items()):
             return Problem(kind, text)
-        if node not in self.unfit:
-            return None
         accusers = self._jury.accusers.get(node, [])
         for symptom, (kind, text) in _SYMPTOMS.items():
             if found := [each for each in accusers if self._heard[each][node] is symptom]:
                 return Problem(kind, text.format(_names(found)))
+        if node not in self.unfit:
+            return None
         if unanswering := sorted(self._heard.get(node, ())):
             return Problem("cut_off", f"it gets no answers from {_names(unanswering)}")
         return Problem(PROBATION, "it has failed recently, and leads again after its probation")

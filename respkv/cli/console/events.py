@@ -118,6 +118,10 @@ def _of_node(before: Node, after: Node) -> Iterator[Finding]:
         yield "change", f"{name} runs release {after.release}"
     if before.rebuilding != after.rebuilding and after.standing == "member":
         yield ("fault", f"{name} is rebuilding") if after.rebuilding else ("recovery", f"{name} is rebuilt")
+    if after.unfit and after.problem and not before.unfit:
+        yield "fault", f"{name} is unfit to lead: {after.problem.text}"
+    elif before.unfit and not after.unfit:
+        yield "recovery", f"{name} is fit to lead again"
     if after.refuses_writes and not before.refuses_writes:
         yield "fault", f"{name} stores no writes: {after.refuses_writes}"
     elif before.refuses_writes and not after.refuses_writes:

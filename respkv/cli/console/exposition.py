@@ -67,6 +67,11 @@ COUNTERS: Final = (
         "Times that this node, as a leader, got no majority.",
         ("respkv_linearizable_failed_rounds",),
     ),
+    Field(
+        "respkv_failovers",
+        "Times that this node has seen a member become unfit to lead. Every node counts each failover.",
+        ("respkv_failovers_total",),
+    ),
     Field("respkv_peer_sent_bytes", "Bytes sent to other nodes.", ("respkv_peer_output_bytes",)),
     Field("respkv_peer_received_bytes", "Bytes received from other nodes.", ("respkv_peer_input_bytes",)),
     Field("respkv_client_sent_bytes", "Bytes sent to clients.", ("total_net_output_bytes",)),
@@ -207,6 +212,7 @@ class _Readings(Collector):
                 histogram.add_metric([name], buckets=_cumulative(pairs), sum_value=total_s)
             yield histogram
         yield from self._of_refusals()
+        yield self._of_problems()
         yield self._of_certificates()
         yield self._of_margins()
         yield from self._of_archives()
@@ -224,6 +230,14 @@ class _Readings(Collector):
                 if (field := f"respkv_write_refusals_{code.lower()}") in reading.info:
                     refusals.add_metric([name, code], reading.total([field]))
         yield from (refusals, disabled)
+
+    def _of_problems(self) -> Metric:
+        text = "1 while a node that is not down has a problem, with its kind as the label `kind`."
+        problems = GaugeMetricFamily("respkv_node_problem", text, labels=["node", "kind"])
+        for node in self._nodes:
+            if node.problem is not None:
+                problems.add_metric([_label(node), printable(node.problem.kind)], 1)
+        return problems
 
     def _of_certificates(self) -> Metric:
         text = "Time until the node's `server`, `client` or `ca` certificate expires, and 0 afterwards. Only with TLS."

@@ -48,7 +48,7 @@ def judge(picture: Picture, separated: Sequence[tuple[str, str]], *, problem: st
         hints = show_count(sum(node.hints_held_for or 0 for node in present if node.state != "down"))
         advice = "both sides are running, so check the network. Each keeps the writes that the other one misses"
         notes.insert(0, f"{advice} ({hints} hints)")
-    causes = [*cuts, *_absences(status, present)]
+    causes = [*cuts, *_absences(status, present), *_unfitness(present)]
     is_troubled = causes or any(kind == "[WARN" for kind, _, _ in lines)
     cause = "; ".join(causes) or ("The node is up" if len(present) == 1 else f"All {len(present)} nodes are up")
     level: Literal["ok", "warning", "critical"] = "critical" if picture.refusals else "warning" if is_troubled else "ok"
@@ -92,6 +92,15 @@ def _absences(status: Status, present: Sequence[Node]) -> list[str]:
     return [f"Region {name} is down" for name in away] + nodes
 
 
+def _unfitness(present: Sequence[Node]) -> list[str]:
+    names = [node.name for node in present if node.unfit]
+    return (
+        [f"{names[0]} is unfit to lead" if len(names) == 1 else f"{len(names)} nodes are unfit to lead"]
+        if names
+        else []
+    )
+
+
 def _effect(picture: Picture) -> str:
     by_place: dict[str, list[int]] = {}
     for number, place in picture.refusals.items():
@@ -101,4 +110,6 @@ def _effect(picture: Picture) -> str:
         return f"Commands are refused for {'; '.join(parts)}"
     if any(node.refuses_writes for node in picture.status.nodes):
         return "Not all nodes store writes"
+    if any(node.problem and not node.unfit for node in picture.status.nodes):
+        return "Some commands can be slow or fail"
     return "Every database in use can be read and written" if picture.status.databases else "No database has keys"

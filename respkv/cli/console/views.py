@@ -53,9 +53,8 @@ def _least_margins(views: Sequence[Status]) -> list[Margin]:
 def unanswered(status: Status) -> Picture:
     """Return the picture while no node answers. It keeps the nodes, regions and databases, without their figures."""
     unknown = {"keys": None, "bytes": None}
-    nodes = [
-        replace(node, state="down", hints_held_for=None, uptime_s=None, memory=None, **unknown) for node in status.nodes
-    ]
+    down = {"state": "down", "hints_held_for": None, "uptime_s": None, "memory": None, "unfit": False, "problem": None}
+    nodes = [replace(node, **down, **unknown) for node in status.nodes]
     databases = [
         replace(each, has_quorum=False, shards=[replace(shard, leader=None) for shard in each.shards], **unknown)
         for each in status.databases

@@ -135,6 +135,14 @@ class Work(msgspec.Struct, frozen=True, kw_only=True):
     keys_left: int
 
 
+class Problem(msgspec.Struct, frozen=True, kw_only=True):
+    """What is wrong with a node that is not down."""
+
+    kind: str
+    """One word, as in `cluster.fitness.Problem`. Later releases may have more."""
+    text: str
+
+
 class Node(msgspec.Struct, frozen=True, kw_only=True):
     """A member. Values that only the node itself knows are None while it is down."""
 
@@ -197,6 +205,10 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     memory: Memory | None = None
     set_aside: SetAside | None = None
     """None unless its disk is nearly full and holds such data."""
+    unfit: bool = False
+    """Whether it leads only where no other replica can. False while it is down."""
+    problem: Problem | None = None
+    """Why it is unfit, or a fault that has not made it so. Nodes before release 0.8.0 report neither."""
 
     @property
     def place(self) -> tuple[str, int]:

@@ -52,7 +52,7 @@ from respkv.commands.cluster.members import (
     state_name,
     yes_or_no,
 )
-from respkv.commands.cluster.reports import Archive, Cluster, Node, Region, Status, Work
+from respkv.commands.cluster.reports import Archive, Cluster, Node, Problem, Region, Status, Work
 from respkv.commands.cluster.sharing import describe_sharing
 from respkv.config.shared_config import mark_of
 from respkv.engine.archiving import start_ms_in
@@ -90,10 +90,11 @@ def _describe_nodes(request: Request, members: dict[NodeId, MemberView]) -> list
     owned = Counter(ring.members[replicas[0]].node for replicas in shares if replicas)
     outstanding, behind = context.live.hints_outstanding(), context.live.behind()
     zones, ports = {member.node: member.zone for member in ring.members}, ports_for(request, members)
-    nodes = []
+    fitness, nodes = context.membership.fitness, []
     for node, member in members.items():
         published: Mapping[str, Any] = {} if node in down else member.application
         release, dead = release_of(member), decode_dead_keys(published.get(DEAD_KEYS))
+        problem = None if node in down else fitness.problem_of(node)
         nodes.append(
             Node(
                 id=node,
@@ -136,6 +137,8 @@ def _describe_nodes(request: Request, members: dict[NodeId, MemberView]) -> list
                 cleanup=_describe_work(published.get(CLEANED_KEYS)),
                 memory=outlook.memory_in(published.get(OVERVIEW)),
                 set_aside=outlook.set_aside_in(published.get(OVERVIEW)),
+                unfit=node in fitness.unfit and node not in down,
+                problem=None if problem is None else Problem(kind=problem.kind, text=problem.text),
             )
         )
     return nodes

@@ -174,7 +174,7 @@ async function refresh() {
   showVerdict(data.verdict);
   showList(find("outlook"), data.summary, ({ title, text, needs_attention }) =>
     make("li", { class: needs_attention && "attention" }, make("b", {}, `${title}: `), text));
-  const seen = JSON.stringify([data.status.cluster, nodes().map((node) => node.state), data.ring_parts]);
+  const seen = JSON.stringify([data.status.cluster, nodes().map((node) => [node.state, node.unfit]), data.ring_parts]);
   if (seen !== holdersOf) [holders, holdersOf] = [await ask("ring"), seen];
   showDatabases();
   if (!data.problem) await lookUp();

@@ -28,7 +28,8 @@ export const colourOf = (node) => `colour${colours.get(node.id) % COLOURS}`;
 
 export function stateOf(node) {
   if (node.standing === "left" || (node.state === "up" && node.standing !== "member")) return node.standing;
-  return node.rebuilding && node.state === "up" ? "rebuilding" : node.state;
+  if (node.state !== "up") return node.state;
+  return node.rebuilding ? "rebuilding" : node.unfit ? "unfit" : node.state;
 }
 
 // --- The table.
@@ -51,7 +52,7 @@ const recordsOf = ({ memory }) => memory?.used_bytes_max ? `Records and indexes 
 
 const COLUMNS = [
   { title: "Node", style: "name", text: nameOf },
-  { title: "State", style: "state", text: shownState },
+  { title: "State", style: "state", text: shownState, tip: (node) => node.problem?.text },
   { title: "Address", style: "extra", text: addressOf },
   { title: "Region", style: "extra", text: (node) => node.region, isShown: () => data.status.regions.length > 0 },
   { title: "Zone", style: "extra", text: (node) => node.zone || "–", isShown: () => nodes.some((node) => node.zone) },
