@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import time
 from random import Random
 
 import pytest
 
 from tools import soak
+from tools.soaking.failovers import Fault, describe_failovers, find_failovers
 from tools.soaking.growth import QUARTERS, judge_growth
 from tools.soaking.usage import ProcessUse, descendants, folder_use, process_use
 from tools.soaking.watch import ARCHIVE_TOLERANCES, TOLERANCES
@@ -126,3 +128,18 @@ def test_option_that_cannot_apply_is_refused(arguments, message, capsys):
     with pytest.raises(SystemExit):
         soak.parse(arguments.split())
     assert message in capsys.readouterr().err
+
+
+def test_a_failover_counts_once_and_is_false_unless_its_own_node_was_harmed_then():
+    def line(second, node, state):
+        stamp = time.strftime("%d %b %Y %H:%M:%S", time.localtime(1e9 + second))
+        return f"7:M {stamp}.250 * node {node * 8} is {state} to lead"
+
+    first = [line(10, "a", "unfit"), line(11, "b", "unfit"), line(20, "a", "fit"), line(30, "a", "unfit")]
+    logs = {"n1": "\n".join(first), "n2": line(11, "a", "unfit")}
+    failovers = find_failovers(logs, [Fault("a" * 8, "SIGKILL", 1e9 + 10, 1e9 + 10.1)])
+    assert describe_failovers(failovers).splitlines() == [
+        "failovers: 2 false, 1 after SIGKILL",
+        f"FALSE FAILOVER n1: {first[1]}",
+        f"FALSE FAILOVER n1: {first[3]}",
+    ]

@@ -8,6 +8,7 @@ python tools/soak.py --down --minutes 10 --rate 4000 --evict 4mb
 The mixed run keeps four times `maxmemory` on each node, in all types, with misses, scripts, expiry and the archive.
 Nodes join, leave, restart and pause. It fails if a read is wrong, if memory, threads, files or disk space grow in its
 second half, or if a node exceeds the formula for memory. A slow machine only makes it longer.
+At its end it counts the failovers, and prints the log line of each that no signal of its own explains.
 
 --expiry checks that expiry and reaping keep up with a high rate, and needs the machine for itself.
 

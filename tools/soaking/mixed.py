@@ -22,6 +22,7 @@ from pathlib import Path
 from respkv.config.memory import resident_bytes_max
 from tools.cluster.harness import ROOT, Cluster, NodeProcess, running_cluster
 from tools.soaking.dataset import FIELD, KEY_BYTES
+from tools.soaking.failovers import describe_failovers, find_failovers
 from tools.soaking.growth import QUARTERS
 from tools.soaking.load import DEATHS, DELETE_EVERY, Client, Tally
 from tools.soaking.rounds import STEP_S_MAX, Rounds
@@ -177,6 +178,11 @@ class MixedRun:
         }
         return failures + [failure for failure, is_ok in checks.items() if not is_ok]
 
+    def print_failovers(self) -> None:
+        """False ones do not fail the run, because a machine that stalls can cause them."""
+        logs = {node.name: node.log() for node in self._cluster.nodes}
+        print(describe_failovers(find_failovers(logs, self._rounds.faults)), flush=True)
+
     def _check_end(self) -> None:
         print("# reading all keys", flush=True)
         _finish(_start(client.read_all for client in self._clients))
@@ -211,9 +217,12 @@ def run(options: argparse.Namespace, folder: Path) -> list[str]:
     try:
         with running_cluster(folder, count=options.nodes, directives=directives) as cluster:
             soak = MixedRun(options, cluster, archive=archive)
-            soak.fill()
-            soak.play(rounds_in_quarter=rounds_in_quarter, round_s=round_s)
-            failures += soak.judge(rounds_in_quarter=rounds_in_quarter)
+            try:
+                soak.fill()
+                soak.play(rounds_in_quarter=rounds_in_quarter, round_s=round_s)
+                failures += soak.judge(rounds_in_quarter=rounds_in_quarter)
+            finally:
+                soak.print_failovers()
             if signs := cluster.signs_of_bugs():
                 raise AssertionError(f"the logs show a bug:\n{signs}")
     except (AssertionError, TimeoutError) as error:

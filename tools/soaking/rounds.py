@@ -6,13 +6,15 @@ Call all methods from the main thread: the kernel ends a node when the thread th
 
 from __future__ import annotations
 
+import contextlib
 import shutil
 import signal
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from tools.cluster.harness import Cluster, NodeProcess, wait_until
 from tools.cluster.wire import is_error
+from tools.soaking.failovers import Fault
 
 STEP_S_MAX = 1200.0
 """A step that takes longer is stuck, even on a slow machine."""
@@ -30,6 +32,7 @@ class Rounds:
         self.serving = tuple(cluster.nodes)
         """The nodes to which clients may connect."""
         self._count = 0
+        self.faults: list[Fault] = []
 
     def play(self, seconds: float) -> None:
         """Play a round. Each step has a quarter of the time, or as long as it needs.
@@ -59,9 +62,20 @@ class Rounds:
         self._check_running()
         self.serving = tuple(each for each in self.serving if each is not node)
         self._before_stop(node)
-        node.signal(signal.SIGKILL if is_killed else signal.SIGTERM)
-        code = node.wait_ended(STEP_S_MAX)
+        with self._noting(node, "SIGKILL" if is_killed else "SIGTERM"):
+            node.signal(signal.SIGKILL if is_killed else signal.SIGTERM)
+            code = node.wait_ended(STEP_S_MAX)
         assert is_killed or code == 0, f"{node.name} has stopped with exit code {code}\n{node.log_tail()}"
+
+    @contextlib.contextmanager
+    def _noting(self, node: NodeProcess, cause: str) -> Iterator[None]:
+        """Record a fault, so that the failover which it causes does not count as false."""
+        # The log has whole milliseconds.
+        name, began = node.id[:8], time.time_ns() / 1e9 - 0.001
+        try:
+            yield
+        finally:
+            self.faults.append(Fault(name, cause, began, time.time_ns() / 1e9))
 
     def _check_running(self) -> None:
         for node in self.serving:
@@ -122,8 +136,9 @@ class Rounds:
         if not self._pause_s:
             return ""
         node = self.serving[self._count % len(self.serving)]
-        node.signal(signal.SIGSTOP)
-        time.sleep(self._pause_s)
-        node.signal(signal.SIGCONT)
+        with self._noting(node, "a pause"):
+            node.signal(signal.SIGSTOP)
+            time.sleep(self._pause_s)
+            node.signal(signal.SIGCONT)
         self._wait_steady()
         return f"{node.name} was paused"
