@@ -273,7 +273,8 @@ class Fitness:
             return None
         for kind, text in sorted(self.faults_of(node).items()):
             return Problem(kind, text)
-        accusers = self._jury.accusers.get(node, [])
+        # What an unfit node says about a fit one is probably its own fault.
+        accusers = [each for each in self._jury.accusers.get(node, []) if node in self.unfit or each not in self.unfit]
         for symptom, (kind, text) in _SYMPTOMS.items():
             if found := [each for each in accusers if self._heard[each][node] is symptom]:
                 return Problem(kind, text.format(_names(found)))
