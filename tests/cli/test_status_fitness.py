@@ -11,6 +11,7 @@ from respkv.cli.console.exposition import exposition
 from respkv.cli.console.verdict import judge
 from respkv.cli.console.views import Picture
 from respkv.cli.fitness_warnings import fitness_warnings
+from respkv.cli.next_restart import _problem_of
 from respkv.commands.cluster.reports import Cluster, Node, Problem, Status
 from tests.simulation.scene import Scene, both_ways
 
@@ -49,6 +50,11 @@ def test_the_cause_the_effect_and_what_to_check_are_shown_everywhere():
 def test_a_probation_is_no_warning_and_a_kind_of_a_later_release_is_one():
     assert lines_of(status_with(unfit=True, problem=Problem(kind="probation", text="t")))[0].startswith("[INFO] a ")
     assert lines_of(status_with(unfit=True, problem=Problem(kind="later", text="t")))[0].endswith("See its log")
+
+
+def test_a_fault_delays_a_rolling_restart_and_a_probation_does_not():
+    assert _problem_of(status_with(unfit=True, problem=SLOW).nodes[0]) == "has a problem: it answers b late"
+    assert _problem_of(status_with(unfit=True, problem=Problem(kind="probation", text="t")).nodes[0]) == ""
 
 
 @pytest.mark.slow
