@@ -76,6 +76,11 @@ WAIT_LONG, WAITS_WINDOW = 0.3, 6.0
 SLOW_SHARE, OUTLIER_RATIO = 0.25, 4.0
 """A peer is slow if this share of the rounds finds a long wait, and that is so many times the share of the quickest
 peer. On a busy machine all peers are slow, and none stands out."""
+LOAD_RATIO, DELAY_MAX_S = 10.0, 0.25
+"""If even the quickest peer has lately been slow to answer, the machines or the network are busy. The patience is then
+so many times the longest round trip to that peer. A longer round trip than the maximum counts as the maximum."""
+SETTLING_S = 1.0
+"""For so long after a link has opened, a slow answer says nothing about load: the link back may not be open yet."""
 NEVER: Final = -math.inf
 
 
@@ -109,6 +114,8 @@ class Health:
         "long_waits_share",
         "news_at",
         "opened_at",
+        "peak_at",
+        "peak_s",
         "refused_at",
         "sampled_at",
     )
@@ -126,6 +133,7 @@ class Health:
         self.answered_at = NEVER  # the last answer to any request
         self.confirmed_at = NEVER  # when the last digest was sent that the peer has answered
         self.long_waits_share = 0.0
+        self.peak_s, self.peak_at = 0.0, now  # the longest recent round trip beyond the distance, and when it was
         self.distance_s = 0.0  # the round trip to a far peer
         self.down_heartbeat = 0  # the last one before the peer went DOWN; only clearly later ones revive it
         self.intervals_s: deque[float] = deque(maxlen=WINDOW_LEN)  # between signs of life
@@ -140,6 +148,15 @@ class Health:
     def waiting_since(self) -> float:
         """Return since when this node has waited without any answer. Infinity if it does not wait."""
         return max(self.asked[0][1], self.answered_at, self.busy_at) if self.asked else math.inf
+
+    def longest_delay_s(self, now: float) -> float:
+        """Return the longest round trip of a digest, which counts less as it ages."""
+        return self.peak_s * 0.5 ** ((now - self.peak_at) / SLACK_HALF_LIFE_S)
+
+    def note_delay(self, *, asked_at: float, now: float) -> None:
+        delay_s = min(now - asked_at - self.distance_s, DELAY_MAX_S)
+        if delay_s > self.longest_delay_s(now) and asked_at > self.opened_at + SETTLING_S:
+            self.peak_s, self.peak_at = delay_s, now
 
     def is_watched(self) -> bool:
         """Return whether the peer should get a digest in each round, because its answers are or were late."""
@@ -175,7 +192,7 @@ class Detector:
         beat_s = self._beat_s = max(interval_s, BEAT_MIN_S)
         self._phi_down = float(settings.phi_threshold)
         patience_s = max(settings.request_timeout / 2000, PATIENCE_MIN * beat_s)
-        self._patience_s = patience_s * max(self._phi_down / PHI_DEFAULT, 1.0)
+        self._patience_s = self._usual_patience_s = patience_s * max(self._phi_down / PHI_DEFAULT, 1.0)
         rounds = 1 if settings.membership_protocol == "broadcast" else math.ceil(max(peers_count, 1) / FANOUT_COUNT)
         # The longest time between two messages from this node to the same peer.
         direct_interval_s = rounds * interval_s
@@ -183,6 +200,10 @@ class Detector:
         """After this much silence, a peer is sent a message out of turn."""
         self._mute_after_s = direct_interval_s + 2 * DEVIATION_MIN * beat_s
         self._redial_after_s = max(SILENCE_MIN * beat_s, direct_interval_s + 4 * DEVIATION_MIN * beat_s)
+
+    def follow_load(self, delay_s: float) -> None:
+        """Adapt the patience to the lowest `Health.longest_delay_s` of all reachable peers."""
+        self._patience_s = max(self._usual_patience_s, LOAD_RATIO * delay_s)
 
     def stalled(self, *, now: float, seconds: float) -> None:
         """Record that this node did not run for some time until now."""

@@ -126,6 +126,7 @@ class Liveness:
             asked_ms, asked_at = peer.asked[place]
             if asked_ms == wall_ms or not wall_ms:
                 peer.confirmed_at = asked_at
+                peer.note_delay(asked_at=asked_at, now=now)
                 del peer.asked[: place + 1]
                 break
         self.heard(node, now)
@@ -235,7 +236,12 @@ class Liveness:
     def check(self, now: float, *, sample: bool) -> None:
         """Judge every peer. `sample` is true once per round."""
         self._checked_at, self._overdue_at = now, math.inf
-        quickest = min([peer.long_waits_share for peer in self.peers.values() if peer.is_reachable()], default=0.0)
+        reachable = [peer for peer in self.peers.values() if peer.is_reachable()]
+        quickest = min([peer.long_waits_share for peer in reachable], default=0.0)
+        if sample:
+            # A single peer must not excuse itself.
+            delays_s = [peer.longest_delay_s(now) for peer in reachable]
+            self._detector.follow_load(min(delays_s) if len(delays_s) > 1 else 0.0)
         for peer in self.peers.values():
             self._check_answers(peer, now, sample=sample, quickest_share=quickest)
             state = peer.member.state

@@ -145,8 +145,7 @@ class RouteTable:
         self._replica_count = ring.replica_count
         self.cluster_quorums = quorums(self._replica_count, None)._replace(regions=self._write_regions)
         """The quorums of databases that set none of their own. They are for reports; decisions use `quorums`."""
-        self.suspects, self.unfit = view.suspects, view.unfit
-        self.sloppy = view.sloppy
+        self.suspects, self.unfit, self.sloppy = view.suspects, view.unfit, view.sloppy
         self.usable = view.usable - view.rebuilding
         """Nodes whose acknowledgements and answers count, in any region."""
         self._placements = ring.placements

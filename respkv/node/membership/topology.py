@@ -99,6 +99,12 @@ class Topology:
         self._rule: tuple[object, ...] = ()
         """The settings from which the present quorums follow."""
         self._quorums: QuorumRule
+        self._transition_hash = 0
+        self._transition_since = 0.0
+        self._forget_gossip()
+
+    def _forget_gossip(self) -> None:
+        """Begin without what the routes take from gossip."""
         self._refusing: frozenset[tuple[NodeId, object]] = frozenset()
         """The live nodes that have published that they stop or refuse writes, each with its reason."""
         self._rebuilding: frozenset[NodeId] = frozenset()
@@ -109,9 +115,7 @@ class Topology:
         self._undecided: frozenset[NodeId] = frozenset()
         """The peers of rule 5."""
         self._revision = -1
-        """The revision of the membership when the four sets above were last checked against gossip."""
-        self._transition_hash = 0
-        self._transition_since = 0.0
+        """The revision of the membership when the published values were last checked."""
 
     def set_state(self, *, lacks_data: bool, is_held: bool) -> None:
         """Say whether this node is being rebuilt, and whether its hints may be too old to be delivered."""
