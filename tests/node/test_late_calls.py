@@ -43,6 +43,12 @@ class FaultyWorld(World):
         else:
             super().deliver(source, target, frame)
 
+    def hush(self, source: int, target: int) -> None:
+        """Drop the gossip from one node to another, as in a large cluster they rarely exchange any."""
+        # Otherwise the missing answers would look like a broken link.
+        assert self.connect(source)("CONFIG", "SET", "phi-threshold", 100) == b"OK"
+        self.hushed = {(self.addresses[source].node, self.addresses[target].node)}
+
     def part(self, sources: list[int], targets: list[int]) -> None:
         """Hold back all further frames between these nodes."""
         self.cut |= {
@@ -208,7 +214,7 @@ def test_commands_after_a_silence_run_in_order(world: FaultyWorld) -> None:
     client, another = world.connect(LEFT), world.connect(LEFT)
     assert client("APPEND", key, "a") == 1
     world.run(2.0)  # The nodes compare their data first.
-    world.hushed = {(world.addresses[LEFT].node, world.addresses[PRIMARY].node)}
+    world.hush(LEFT, PRIMARY)
     for round_number in range(2):
         world.run(1.5)
         world.inquiries = 0
@@ -241,7 +247,7 @@ def test_a_forwarded_version_does_not_become_recent_while_its_request_waits(worl
         key for partition, key in by_partition.items() if set(node.coordinator.table.primaries(partition)) == replicas
     ][:2]
     clients, right = [world.connect(LEFT), world.connect(LEFT)], world.connect(RIGHT)
-    world.hushed = {(world.addresses[LEFT].node, world.addresses[PRIMARY].node)}
+    world.hush(LEFT, PRIMARY)
     world.run(3.5)  # The nodes compare their data, and then there is a silence.
     world.part([LEFT, RIGHT], [PRIMARY])
     for client, key in zip(clients, keys, strict=True):

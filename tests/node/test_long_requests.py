@@ -236,8 +236,10 @@ def test_queue_of_a_broken_link_is_emptied() -> None:
         node.framing.unanswered[each] = world.now
         turn.add(each, frames.pack_message(frames.WRITE_ACK, 0, msgspec.msgpack.encode([])))
     assert turn.make_room(peer, turn.long_bytes_max)
+    sent = []
+    world.deliver = lambda _, target, frame: sent.extend((target, kind) for kind, _, _ in frames.messages(frame))
     world.arrive(0, (turns.PEER_CLOSED, peer, "reset"))
-    assert other in turn.messages
+    assert [target for target, kind in sent if kind == frames.WRITE_ACK] == [other]
     assert turn.make_room(peer, turn.long_bytes_max)
 
 
