@@ -7,7 +7,8 @@ import json
 import pytest
 
 from respkv.datatypes.collection import open_record
-from respkv.pulse import PULSE, STEPS_PER_BEAT
+from respkv.pulse import BYTES_PER_STEP, LONG_STEPS, PULSE, STEPS_PER_BEAT
+from respkv.scripting.interpreter import Caller, Interpreter
 from tests.support.harness import World
 from tests.support.keyspace_alone import Leader
 
@@ -19,10 +20,10 @@ JSON_SET = ("JSON.SET", "k", "$", json.dumps([{"number": number} for number in r
 NOTHING = ("DEL", "k")
 
 
-def steps_of(work) -> int:
+def steps_of(work, *, only_announced: bool = False) -> int:
     counts = []
     PULSE.step(STEPS_PER_BEAT)  # Discards the steps that are not passed on yet.
-    PULSE.connect(lambda count, _is_announced: counts.append(count))
+    PULSE.connect(lambda count, is_announced: counts.append(count if is_announced or not only_announced else 0))
     try:
         work()
     finally:
@@ -68,3 +69,27 @@ def test_a_replica_takes_steps_for_the_elements_that_it_merges():
 def test_a_node_takes_steps_for_many_keys_and_for_a_script(words):
     client = World(1).connect()
     assert steps_of(lambda: client(*words)) >= COUNT
+
+
+@pytest.mark.parametrize(
+    ("words", "is_one_call"),
+    [
+        (("BITCOUNT", "k"), False),
+        (("BITPOS", "k", 1), False),
+        (("BITOP", "NOT", "other", "k"), True),
+        (("APPEND", "k", "x"), True),
+        (("DUMP", "k"), True),
+    ],
+)
+def test_work_on_a_long_string_takes_steps_or_is_announced(words, is_one_call):
+    leader = Leader()
+    leader.db.set_string(b"k", bytes(LONG_STEPS * BYTES_PER_STEP))
+    assert steps_of(lambda: leader(*words), only_announced=is_one_call) >= LONG_STEPS // 2
+
+
+@pytest.mark.parametrize(("rounds_count", "announced"), [(200_000, 0), (2_000_000, LONG_STEPS)])
+def test_only_a_long_script_is_announced(rounds_count, announced):
+    lua = Interpreter(memory_bytes_max=64 << 20, redis_version="8.0.0", log=print)
+    script = lua.compile(b"for i = 1, %d do end" % rounds_count)
+    for _ in range(3):
+        assert steps_of(lambda: lua.run(script, [], [], Caller(float, 1.0), resp=2), only_announced=True) == announced

@@ -18,6 +18,7 @@ from respkv.datatypes.rdb.encoding import Reader, opened, sealed
 from respkv.datatypes.rdb.files import LongValue
 from respkv.datatypes.rdb.layouts import MODULE_VALUE, module_name, remembers_producers
 from respkv.errors import ClientError, MalformedDumpError
+from respkv.pulse import PULSE
 from respkv.resp.budget import Budget
 
 DAMAGED: Final = "the value is damaged or too large, or a node is too old to read it"
@@ -49,6 +50,7 @@ def restored(payload: bytes, budget: Budget | None = None) -> Value:
 
 def restored_with_size(payload: bytes, budget: Budget | None = None) -> tuple[Value, int]:
     """Return the result of `restored`, and the approximate size of the payload without compression."""
+    PULSE.announce_bytes(len(payload))
     body = opened(payload)
     reader = Reader(body, 1)
     reader.budget = budget or reader.budget

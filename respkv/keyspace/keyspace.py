@@ -33,6 +33,7 @@ from respkv.keyspace.rules import Rules
 from respkv.keyspace.sample import Sample
 from respkv.keyspace.undo import Undo
 from respkv.metrics import KeyStatistics
+from respkv.pulse import PULSE
 from respkv.resp.writer import null
 from respkv.storage import store_loading
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
@@ -403,6 +404,7 @@ class Keyspace(KeyChanges):
         return self.string_in(key, partition, record)
 
     def string_in(self, key: bytes, partition: int, record: bytes) -> bytes | None:
+        PULSE.announce_bytes(len(record))
         if not record:
             return None
         if record[FORM_AT] == VALUE:
@@ -435,6 +437,7 @@ class Keyspace(KeyChanges):
 
     def set_string(self, key: bytes, value: bytes, expire_at_ms: int | None = None) -> None:
         """Write a string over whatever the key holds."""
+        PULSE.announce_bytes(len(value))
         self._put(
             key,
             records.string(value, stamp=self.clock.next(), actor=self.local_actor.actor, expire_at_ms=expire_at_ms),

@@ -24,7 +24,7 @@ from typing import Any, Final, NoReturn
 from lupa.lua51 import LuaError, LuaRuntime  # type: ignore[import-untyped]
 
 from respkv.errors import ClientError, RefusalError, as_text
-from respkv.pulse import PULSE, STEPS_PER_BEAT
+from respkv.pulse import LONG_STEPS, PULSE, STEPS_PER_BEAT
 from respkv.resp.numbers import digits, end_of_number, format_double, read_integer
 from respkv.resp.writer import NULL_2, OK, bulk, bulks, integer
 from respkv.scripting.bytecode import without_tail_calls
@@ -35,6 +35,8 @@ _ARGUMENTS_MAX: Final = 1000
 _RESERVED_BYTES: Final = 4 * 1024 * 1024
 """What a call may need besides its arguments. Lua keeps a table of the objects that Python holds, and doubles it when
 it is full. This is enough for 100,000 scripts."""
+_ASKS_BEFORE_ANNOUNCING: Final = 50
+"""After half a million instructions, a script may have a table for which one call, such as `table.sort`, takes long."""
 _SOURCE_BYTES_PER_STEP: Final = 16
 _BYTES_PER_VALUE: Final = 64
 """What a value takes besides its own bytes."""
@@ -121,6 +123,8 @@ class Interpreter:
         self._caller: Caller | None = None
         """Set while a script runs."""
         self._failure: BaseException | None = None
+        self._asks_count = 0
+        """How often the present script has asked whether it must stop."""
         self._resp = 2
         self._staged_words: list[Any] = []
         self._lua: Any = LuaRuntime(
@@ -175,7 +179,7 @@ class Interpreter:
         if self._memory_used() + size > self._safe_bytes and not self._has_room(size):
             return _OUT_OF_MEMORY
         self._caller = caller
-        self._resp = 2
+        self._resp, self._asks_count = 2, 0
         self._staged_words.clear()
         try:
             while len(words) > _ARGUMENTS_MAX:
@@ -350,7 +354,8 @@ class Interpreter:
 
     def _ask_is_stopped(self) -> bool:
         try:
-            PULSE.step(STEPS_PER_BEAT)
+            self._asks_count += 1
+            PULSE.announce(LONG_STEPS if self._asks_count == _ASKS_BEFORE_ANNOUNCING else STEPS_PER_BEAT)
             return self._caller is not None and self._caller.is_over()
         except BaseException as error:
             self._failure = error

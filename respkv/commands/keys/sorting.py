@@ -28,6 +28,7 @@ from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.host import scripts_in, unchecked
 from respkv.leader.notifications import KeyEvents
 from respkv.placement.slots import key_slot
+from respkv.pulse import PULSE
 from respkv.resp.budget import PART_BYTES, Budget
 from respkv.resp.numbers import parse_double, parse_integer
 from respkv.resp.writer import bulks, integer
@@ -195,6 +196,7 @@ def _found(db: Keyspace, words: list[bytes], options: _Options) -> list[bytes | 
         elements = _sorted(db, prefix, elements, options)
     elif options.destination is not None and db.kind(key) == SET:
         # The order of a set is undefined, but what is stored should not be.
+        PULSE.announce(len(elements))
         elements.sort(reverse=options.is_descending)
     elif options.is_descending:
         elements.reverse()
@@ -245,6 +247,7 @@ def _sorted(db: Keyspace, prefix: bytes, elements: list[bytes], options: _Option
         error = "One or more scores can't be converted into double"
         numbers = [parse_double(weight.lstrip(b" \t\n\v\f\r"), error) if weight else 0.0 for weight in weights]
         order = {element: (number, element) for element, number in zip(distinct, numbers, strict=True)}
+    PULSE.announce(len(elements))
     return sorted(elements, key=order.__getitem__, reverse=options.is_descending)
 
 

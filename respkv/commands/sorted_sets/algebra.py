@@ -21,6 +21,7 @@ from respkv.engine.spec import READ, WRITE
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
+from respkv.pulse import PULSE
 from respkv.resp.budget import PART_BYTES
 from respkv.resp.numbers import parse_at_least, parse_double, parse_integer
 from respkv.resp.writer import bulks, integer
@@ -127,7 +128,9 @@ _COMBINE: Final = {b"ZUNION": _union, b"ZINTER": _intersection, b"ZDIFF": _diffe
 
 
 def _combined(sources: _Sources) -> list[Scored]:
-    return sorted([(score, name) for name, score in _COMBINE[sources.operation](sources).items()])
+    scored = [(score, name) for name, score in _COMBINE[sources.operation](sources).items()]
+    PULSE.announce(len(scored))
+    return sorted(scored)
 
 
 @key_command(

@@ -25,6 +25,7 @@ import anycrc  # type: ignore[import-untyped]
 import lzf  # type: ignore[import-not-found]
 
 from respkv.errors import ClientError, MalformedDumpError, RefusalError
+from respkv.pulse import PULSE
 from respkv.resp.budget import PART_BYTES, Budget
 
 VERSION: Final = 9
@@ -183,6 +184,7 @@ class Reader:
         self.unpacked_bytes += size
         if self.unpacked_bytes > UNPACKED_BYTES_MAX or size > _LZF_RATIO_MAX * packed_size:
             raise MalformedDumpError
+        PULSE.announce_bytes(size)
         try:
             value = lzf.decompress(packed, size)
         except ValueError:

@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterator
 from operator import and_, or_, xor
 from typing import Final
 
+from respkv.pulse import PULSE
+
 WRAP: Final = b"WRAP"
 SAT: Final = b"SAT"
 FAIL: Final = b"FAIL"
@@ -27,6 +29,7 @@ _INVERTED: Final = bytes(range(255, -1, -1))
 def bits_between(value: bytes | bytearray, first: int, last: int) -> int:
     """Return the bits from `first` to `last` as a number. Bits past the end of the value are 0."""
     start, end = first >> 3, (last >> 3) + 1
+    PULSE.announce_bytes(end - start)
     number = int.from_bytes(value[start:end], "big")
     if end > len(value):
         number <<= 8 * (end - max(start, len(value)))

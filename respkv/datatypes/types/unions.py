@@ -28,6 +28,7 @@ from respkv.datatypes.elements.cells import Cell, entries_of
 from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.types import hyperloglog
+from respkv.pulse import PULSE
 from respkv.versions.records import VERSION_BYTES
 
 BASE: Final = b""
@@ -66,6 +67,7 @@ class StringView:
     def read(self, start: int, end: int) -> bytes:
         """Return the bytes from `start` up to `end`, as far as they exist. Neither is negative."""
         end = min(end, self.length)
+        PULSE.announce_bytes(max(end - start, 0))
         base, cells = self._base[self._base_at + start : self._base_at + end], self._cells
         if cells is None or start >= end:
             return base
