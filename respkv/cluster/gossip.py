@@ -18,7 +18,7 @@ from __future__ import annotations
 import random
 from collections.abc import Container, Mapping, Sequence
 
-from respkv.cluster.clocks import PEERS_MIN, PeerClocks
+from respkv.cluster.clocks import PEERS_MIN, ROUND_TRIP_MAX_MS, PeerClocks
 from respkv.cluster.detector import FANOUT_COUNT, NEVER, Detector
 from respkv.cluster.fitness import Fitness
 from respkv.cluster.liveness import ROUND_TRIPS_LEN, Liveness, Peer
@@ -69,7 +69,9 @@ class Membership:
         self.fitness = Fitness(own, self._members, liveness.peers)
         self.fitness.use_members({})
         self._clocks = PeerClocks()
+        self.machines_ahead_ms = self._clocks.machines_ahead_ms
         self._wall_offset_ms = generation - now * 1000.0
+        self._ignored_ms = self._stepped_to_ms = 0
         self._gossip_due = now
         self._rotation: list[Peer] = []
         self._greetings: dict[NodeId, None] = {}
@@ -115,6 +117,12 @@ class Membership:
             targets = self._targets(now)
         self._greetings.clear()
         return self._round(targets, now) if targets else []
+
+    def use_time(self, wall_ms: int, now: float, *, ignored_ms: int) -> None:
+        """Set the time that messages carry, and how far the machine's clock is ahead of it."""
+        if abs(wall_ms - self._wall_ms(now)) > ROUND_TRIP_MAX_MS:
+            self._stepped_to_ms = wall_ms - 1  # Earlier digests cannot measure a round trip.
+        self._wall_offset_ms, self._ignored_ms = wall_ms - now * 1000.0, ignored_ms
 
     def review(self, now: float) -> None:
         """Decide again who is unfit. Afterwards `fitness.has_news` says whether to send `news`."""
@@ -187,8 +195,12 @@ class Membership:
                 self._me.heartbeat += 1
         if isinstance(message, Reply):
             self._liveness.digest_answered(source, wall_ms=message.digest_wall_ms, now=now)
-        if isinstance(message, Reply) and 0 < message.digest_wall_ms <= self._wall_ms(now):
-            self._liveness.measured(source, (self._wall_ms(now) - message.digest_wall_ms) / 1000)
+        if isinstance(message, Reply) and self._stepped_to_ms < message.digest_wall_ms <= self._wall_ms(now):
+            took_ms = self._wall_ms(now) - message.digest_wall_ms
+            self._liveness.measured(source, took_ms / 1000)
+            self._clocks.observe_reply(
+                source, wall_ms=message.wall_ms, ignored_ms=message.ignored_ms, round_trip_ms=took_ms, now=now
+            )
         if not isinstance(message, Digest) and message.deltas:
             self._values_revision += 1
         news = News()
@@ -204,7 +216,8 @@ class Membership:
         reconciler = self._reconciler
         if isinstance(message, Digest):
             newer, deltas, requests = reconciler.compare(message.entries, news)
-            return Reply(self._wall_ms(now), newer, self._liveness.accusations(now), deltas, requests, message.wall_ms)
+            accusations = self._liveness.accusations(now)
+            return Reply(self._wall_ms(now), newer, accusations, deltas, requests, message.wall_ms, self._ignored_ms)
         if isinstance(message, Reply):
             reconciler.absorb(message.deltas, news)
             reconciler.compare(message.entries, news)

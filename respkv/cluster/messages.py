@@ -122,6 +122,8 @@ class Reply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
     digest_wall_ms: WallMs = 0
     """Repeats the clock in the digest, so that its sender can measure the round trip. 0 from nodes that do not know
     this field."""
+    ignored_ms: Annotated[int, Meta(ge=-GENERATION_MAX, le=GENERATION_MAX)] = 0
+    """How far the clock of the sender's machine is ahead of `wall_ms`, if the sender ignores it for long."""
 
 
 class Deltas(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):

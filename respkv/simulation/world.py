@@ -20,7 +20,7 @@ from respkv.simulation.process import Process
 from respkv.simulation.scenario import JUMP_MS, Scenario
 from respkv.simulation.schedule import Schedule, Trace
 from respkv.simulation.workload import FIRST_PORT
-from respkv.versions.clock import ACCEPTED_AFTER_S
+from respkv.versions.clock import LASTING_S
 
 SKEW_MAX_MS = 2000.0
 """Clocks that are further apart are corrected before the end. Otherwise a run would wait hours for keys to expire."""
@@ -169,7 +169,7 @@ class World:
         """Let the nodes accept their corrected clocks, if they refuse writes until then."""
         if self.scenario.skew_ms > SKEW_MAX_MS and "max-clock-skew" not in self.scenario.directives:
             self.schedule.run_until(self.schedule.now + STEP_S)
-            self.wait(lambda: "doubts" * any(_doubts_clock(node) for _, node in self.nodes()), 2 * ACCEPTED_AFTER_S)
+            self.wait(lambda: "doubts" * any(_doubts_clock(node) for _, node in self.nodes()), 2 * LASTING_S)
 
     def last_wall_ms(self) -> int:
         return max(process.clock.read(self.schedule.now) for process in self.processes)

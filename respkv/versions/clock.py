@@ -16,7 +16,8 @@ from typing import Final
 LOGIC_BITS: Final = 16
 CLOCK_AHEAD_MAX_MS: Final = 3_600_000 * 24
 """Stamps further in the future are refused. Absorbing one would set the clocks of all nodes forward for good."""
-ACCEPTED_AFTER_S: Final = 10.0
+LASTING_S: Final = 10.0
+"""A jump of the machine's clock counts once it has lasted so long."""
 STEP_MS_MAX_MIN: Final = 1000
 """A process may be stopped for a moment between reading the two clocks."""
 
@@ -49,42 +50,59 @@ class HybridClock:
 class WallClock:
     """The wall time of a node.
 
-    A reading that differs too much from the monotonic clock is ignored until it has been confirmed for some time, or
-    until the other nodes agree with it. Meanwhile the time continues from the last good reading.
+    It is that of the machine's clock, unless a reading differs too much from what the monotonic clock predicts. Such
+    readings are ignored, and the time continues from the last good one, until `accept` or `follow` is called.
     """
 
-    __slots__ = ("_ignored_ms", "_ignored_since", "_offset_ms", "step_ms_max")
+    __slots__ = ("_ignored_since", "_machine_ms", "_now", "_offset_ms", "step_ms_max")
 
     def __init__(self, now: float, wall_ms: int) -> None:
-        self._offset_ms = wall_ms - now * 1000.0
-        self._ignored_ms = 0.0
+        self._offset_ms = self._machine_ms = wall_ms - now * 1000.0
+        """The time in use and the machine's clock, each minus the monotonic clock."""
+        self._now = now
         self._ignored_since = math.inf
         self.step_ms_max = STEP_MS_MAX_MIN
         """Smaller steps are accepted at once."""
 
     def read(self, now: float, wall_ms: int) -> int:
         """The wall time to use, given the readings of both clocks. Called once per turn."""
-        offset_ms = wall_ms - now * 1000.0
-        if -self.step_ms_max <= offset_ms - self._offset_ms <= self.step_ms_max:
-            self._offset_ms = offset_ms
+        machine_ms = wall_ms - now * 1000.0
+        # An ignored clock must come closer, so that one near the limit is not used and ignored in turns.
+        step_ms_max = self.step_ms_max if self._ignored_since == math.inf else self.step_ms_max // 2
+        if -step_ms_max <= machine_ms - self._offset_ms <= step_ms_max:
+            self._offset_ms = self._machine_ms = machine_ms
             self._ignored_since = math.inf
             return wall_ms
-        if self._ignored_since == math.inf or abs(offset_ms - self._ignored_ms) > self.step_ms_max:
+        if self._ignored_since == math.inf or abs(machine_ms - self._machine_ms) > self.step_ms_max:
             self._ignored_since = now
-        self._ignored_ms = offset_ms
-        if now - self._ignored_since >= ACCEPTED_AFTER_S:
-            self.accept()
-            return wall_ms
+        self._machine_ms, self._now = machine_ms, now
+        return self.time_ms(now)
+
+    def time_ms(self, now: float) -> int:
         return round(now * 1000.0 + self._offset_ms)
 
     @property
     def ignored_step_ms(self) -> int | None:
         """By how much the last reading differs, if it is ignored."""
-        return None if self._ignored_since == math.inf else round(self._ignored_ms - self._offset_ms)
+        return None if self._ignored_since == math.inf else round(self._machine_ms - self._offset_ms)
+
+    @property
+    def lasting_step_ms(self) -> int:
+        """By how much the last reading differs, if the clock has not jumped for `LASTING_S`. Otherwise 0."""
+        return round(self._machine_ms - self._offset_ms) if self._now - self._ignored_since >= LASTING_S else 0
 
     def accept(self) -> None:
-        self._offset_ms = self._ignored_ms
+        """Use the machine's clock again."""
+        self._offset_ms = self._machine_ms
         self._ignored_since = math.inf
+
+    def follow(self, step_ms: int) -> None:
+        """Move the time in use. The machine's clock is used if it is close to the result, and ignored otherwise."""
+        self._offset_ms += step_ms
+        if abs(self._machine_ms - self._offset_ms) <= self.step_ms_max // 2:
+            self.accept()
+        elif self._ignored_since == math.inf:
+            self._ignored_since = -math.inf
 
 
 def highest_credible(wall_ms: int) -> int:

@@ -126,10 +126,12 @@ def test_without_a_deputy_only_the_commands_on_the_collection_fail_and_hold_up_o
 def test_a_leader_whose_clock_is_wrong_lets_the_next_one_lead():
     queue = Queue()
     scene, (first, second, _) = queue.scene, queue.scene.replicas
-    scene.skew(first, -3_600_000)
+    # A larger error would make the node adopt the time of the others.
+    assert scene.ask(first, "CONFIG SET max-clock-skew 200") == [b"OK"]
+    scene.skew(first, -800)
     scene.wait_until(lambda: scene.node(first).clock_watch.is_off, step_s=0.1)
     scene.run(0.5)
     queue.work(0.2)
     assert queue.leaders() == [second]
-    scene.skew(first, 3_600_000)
+    scene.skew(first, 800)
     scene.wait_until(lambda: queue.leaders() == [first])

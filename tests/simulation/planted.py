@@ -27,6 +27,7 @@ from respkv.simulation.seeds import RARE
 from respkv.simulation.sharded_scenario import mixed_with_shards
 from respkv.simulation.verdict import Verdict, play
 from tests.backup import test_backups_with_faults as test_moments
+from tests.cluster import test_clock_jumps as wrong_clocks
 from tests.cluster import test_forgotten_nodes, test_restores, test_ring_paxos
 from tests.commands import test_listings_of_differing_replicas as test_listings
 from tests.coordinator import test_partial_commands as test_refusals
@@ -63,6 +64,7 @@ from tests.simulation.bug import BUGS, Bug
 from tests.simulation.bugs import (
     ballots,
     caches,
+    clocks,
     cold_keys,
     copies,
     databases,
@@ -95,6 +97,7 @@ from tests.storage import test_sections_with_faults as paged
 FILES = (
     ballots,
     caches,
+    clocks,
     cold_keys,
     copies,
     databases,
@@ -294,6 +297,24 @@ SCENES: dict[str, Callable[[], None]] = {
     "ballot of an older ring granted": decided.test_a_leader_with_an_older_ring_finds_no_majority,
     "two regions publish expired": far_expiry.test_the_expiry_of_a_key_is_published_once,
     "two regions use the same stream IDs": far_streams.test_two_regions_never_make_the_same_id,
+    # Wrong clocks.
+    "lasting jump accepted": partial(wrong_clocks.test_one_wrong_clock_expires_nothing_and_stops_nothing, "jump", 1),
+    "minority of clocks followed": wrong_clocks.test_a_node_that_is_cut_off_ignores_a_jump,
+    "time of the majority not adopted": partial(
+        wrong_clocks.test_one_wrong_clock_expires_nothing_and_stops_nothing, "start", 1
+    ),
+    "ignored clock not told": partial(wrong_clocks.test_a_jump_of_all_clocks_is_accepted_once_it_has_lasted, 3),
+    "stamps before clocks are compared": wrong_clocks.test_a_starting_node_serves_after_it_has_compared_clocks,
+    "start before clocks are compared": wrong_clocks.test_a_starting_node_serves_after_it_has_compared_clocks,
+    "write with a held clock": (
+        wrong_clocks.test_a_write_of_a_starting_node_that_hears_no_peer_has_a_stamp_of_the_present
+    ),
+    "one peer disputes no clock": (
+        wrong_clocks.test_a_node_that_starts_with_a_wrong_clock_and_finds_no_majority_refuses_writes
+    ),
+    "slow clock hears no gossip": partial(
+        wrong_clocks.test_one_wrong_clock_expires_nothing_and_stops_nothing, "start", -48
+    ),
     # Shards.
     "cut without the proposals of shards": shard_rules.test_backups_and_restores_have_the_last_write_of_each_shard,
     "script without keys leaves the shards": (

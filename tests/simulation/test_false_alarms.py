@@ -122,13 +122,13 @@ def test_the_only_voter_keeps_its_disk() -> None:
 
 @pytest.mark.slow
 def test_a_cluster_is_not_at_rest_while_a_node_refuses_writes_because_of_its_clock() -> None:
-    scene = Scene(nodes=3, directives={"max-clock-skew": "1000"})
+    scene = Scene(nodes=3, directives={"max-clock-skew": "200"})
     scene.process(0).kill()
-    scene.skew(0, 5000)
+    scene.skew(0, 800)
     scene.process(0).start()
     scene.run(10.0)
     assert "clock" in str(scene.ask(0, "SET k v")[0])
-    assert scene.world.unrest() == "n0 does not believe its wall clock yet"
+    assert scene.world.unrest() == "n0 holds n0 for unfit"
 
 
 def test_a_cluster_is_not_at_rest_while_partitions_are_about_to_move() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from respkv.versions.clock import ACCEPTED_AFTER_S, LOGIC_BITS, HybridClock, WallClock, milliseconds
+from respkv.versions.clock import LASTING_S, LOGIC_BITS, HybridClock, WallClock, milliseconds
 
 EVENTS = st.lists(
     st.one_of(
@@ -56,16 +56,23 @@ def test_a_wrong_reading_is_ignored() -> None:
     assert wall.ignored_step_ms is None
 
 
-def test_a_step_is_accepted_after_some_time_or_when_other_nodes_agree() -> None:
+def test_a_step_counts_once_it_has_lasted() -> None:
     wall = WallClock(0.0, 1_000_000)
     wall.read(1.0, 9_001_000)
-    assert wall.read(1.0 + ACCEPTED_AFTER_S - 0.1, 9_010_900) == 1_010_900
+    assert (wall.read(1.0 + LASTING_S - 0.1, 9_010_900), wall.lasting_step_ms) == (1_010_900, 0)
     # Another step starts the time again.
-    assert wall.read(12.0, 5_012_000) == 1_012_000
-    assert wall.read(12.0 + ACCEPTED_AFTER_S, 5_022_000) == 5_022_000
-    assert wall.read(23.0, 1_000_000) == 5_023_000
+    assert (wall.read(12.0, 5_012_000), wall.lasting_step_ms) == (1_012_000, 0)
+    assert (wall.read(12.0 + LASTING_S, 5_022_000), wall.lasting_step_ms) == (1_022_000, 4_000_000)
     wall.accept()
-    assert wall.read(24.0, 1_001_000) == 1_001_000
+    assert (wall.read(23.0, 5_023_000), wall.lasting_step_ms) == (5_023_000, 0)
+
+
+def test_an_adopted_time_is_kept_until_the_clock_is_well_within_the_limit() -> None:
+    wall = WallClock(0.0, 1_000_000)
+    wall.follow(-1100)
+    assert (wall.read(1.0, 1_001_000), wall.lasting_step_ms) == (999_900, 1100)
+    assert wall.read(2.0, 1_001_800) == 1_000_900
+    assert (wall.read(3.0, 1_002_300), wall.ignored_step_ms) == (1_002_300, None)
 
 
 def test_small_steps_are_accepted_at_once_and_do_not_add_up() -> None:

@@ -46,7 +46,7 @@ def change_users(context: Context, changed: Mapping[str, bytes], *, cause: str, 
     """Change users on all nodes, given their rules, and revoke the logins that they lose."""
 
     def revoke(revoked: Revocations) -> None:
-        stamp = context.cluster.clock.next()
+        stamp = context.cluster.new_stamp()
         for name, rules in changed.items():
             old, new = cluster_user(context, name), read_user(name.encode(), rules) if rules else None
             removed = (_valid_logins(old) - _valid_logins(new)) | (_logins(old) - _logins(new))

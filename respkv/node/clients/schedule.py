@@ -241,18 +241,30 @@ class ClientSchedule:
 
     # --- Starting.
 
-    def must_wait_for_start(self, session: ScheduledClient, *, now: float) -> bool:
+    def must_wait_for_start(self, session: ScheduledClient, *, may_write: bool, now: float) -> bool:
         """Return whether the next command of a session waits because the node is starting.
 
         After `request-timeout` it runs, and fails if there is no quorum. A client with a quorum of its own may need
         fewer nodes than others, so it waits only at the beginning of its connection.
         """
-        if session.is_admitted:
-            return False
-        if session.begin_by is None:
-            since = now if session.chosen_quorums is None else session.created
-            session.begin_by = max(since, self.founded_by) + self._coordinator.request_timeout_s
-        return now < session.begin_by
+        coordinator = self._coordinator
+        if not session.is_admitted:
+            if session.begin_by is None:
+                since = now if session.chosen_quorums is None else session.created
+                session.begin_by = max(since, self.founded_by) + coordinator.request_timeout_s
+            if now < session.begin_by:
+                return True
+        if may_write and self._can_write(session):
+            # The hybrid clock may still wait for a comparison of clocks, but a write needs a stamp of the present.
+            coordinator.clock.advance(coordinator.turn.wall_ms)
+        return False
+
+    def _can_write(self, session: ScheduledClient) -> bool:
+        coordinator = self._coordinator
+        return not coordinator.writes.is_clock_wrong and (
+            session.chosen_quorums is not None
+            or any(route.write_up >= route.quorum.w for route in coordinator.table.placed_routes)
+        )
 
     def begin_delayed(self, *, has_started: bool, now: float) -> None:
         """Let the sessions go on that have waited long enough, or all of them once the node has started."""

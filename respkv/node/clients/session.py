@@ -558,7 +558,9 @@ class Session(ScheduledClient):
         is_paused = is_behind or (context.pause.holds(command, self.transaction) and not self.is_admitted)
         is_paused = is_paused or (context.pause.sentinel_until is not None and self.is_watcher)
         if is_paused or (
-            schedule.is_starting and command.needs_others and schedule.must_wait_for_start(self, now=context.turn.now)
+            schedule.is_starting
+            and command.needs_others
+            and schedule.must_wait_for_start(self, may_write="readonly" not in command.flags, now=context.turn.now)
         ):
             return False
         named = command.with_stored_names(self.prefix, words)

@@ -7,5 +7,5 @@
 `handover`     lets only one leader at a time run commands while a node stops or starts.
 `probation`    decides when this node leads again after it was found unfit.
 `positions`    notices a directory that is older than what the other members remember of its node.
-`clock_watch`  compares clocks.
+`clock_watch`  compares clocks, and decides which wall time the node uses.
 """

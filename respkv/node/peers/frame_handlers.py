@@ -23,6 +23,7 @@ from respkv.coordinator.replica import Replica
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.node import turns
+from respkv.node.membership.clock_watch import ClockWatch
 from respkv.node.membership.topology import Topology
 from respkv.node.peers.late_calls import LateCalls
 from respkv.pubsub.messages import Messages
@@ -53,9 +54,10 @@ _NEEDS_EPOCH: Final = _NAMES_OWNERS.union(
 class FrameHandlers:
     """Receives the frames of all peers."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - one for each receiver
         self,
         *,
+        clock_watch: ClockWatch,
         cluster: ClusterState,
         handoff: Handoff,
         membership: Membership,
@@ -70,6 +72,9 @@ class FrameHandlers:
         rpc, coordinator = operations.rpc, operations.coordinator
         self._turn = coordinator.turn
         self._clock = coordinator.clock
+        self._clock_watch = clock_watch
+        self._skipped_since: dict[NodeId, float] = {}
+        """Since when messages of a peer are skipped, because its stamps are far ahead of this node's time."""
         self._membership = membership
         self._coordinator = coordinator
         self._rpc = rpc
@@ -119,9 +124,13 @@ class FrameHandlers:
         PULSE.announce_bytes(len(frame))
         stamp, epoch, config_hash = frames.unpack_header(frame)
         if stamp > self._clock.last:
-            if stamp > highest_credible(turn.wall_ms):
-                raise PeerProtocolError(f"its clock is {milliseconds(stamp) - turn.wall_ms} ms ahead")
-            self._clock.absorb(stamp)
+            if stamp <= highest_credible(turn.wall_ms):
+                self._clock.absorb(stamp)
+            elif self._must_skip(peer, stamp):
+                self._receive_only_gossip(peer, frame)
+                return
+        if self._skipped_since and self._skipped_since.pop(peer, None) is not None:
+            raise PeerProtocolError("its clock was far ahead of this node's, so some messages were skipped")
         now = turn.now
         if now - self._came_at.get(peer, NEVER) >= OLD_S:
             self._late_calls.doubt(peer)
@@ -153,6 +162,35 @@ class FrameHandlers:
             if handler is None:
                 raise PeerProtocolError(f"unknown section {kind}")
             handler(peer, sequence, body)
+
+    def _receive_only_gossip(self, peer: NodeId, frame: bytes) -> None:
+        """Let a node whose time is days behind learn the right one from a frame that seems to be from the future.
+
+        If other messages are skipped, the link is closed later, so that the peer knows that they are lost.
+        """
+        position = frames.HEADER_BYTES
+        while position < len(frame):
+            kind, sequence, body = frames.message_at(frame, position)
+            position += frames.MESSAGE_HEADER_BYTES + len(body)
+            if kind == frames.GOSSIP:
+                self._handlers[kind](peer, sequence, body)
+            else:
+                self._skipped_since.setdefault(peer, self._turn.now)
+
+    def _must_skip(self, peer: NodeId, stamp: int) -> bool:
+        """Return whether to skip a frame with a stamp far in the future. Raises if this node knows its time is right.
+
+        A node that belongs to no cluster yet has no gossip to learn the time from, so it handles the frame.
+        """
+        if not self._clock_watch.may_be_behind(peer) or self._has_skipped_for_long(peer):
+            raise PeerProtocolError(f"its clock is {milliseconds(stamp) - self._turn.wall_ms} ms ahead")
+        return self._cluster.is_founded
+
+    def _has_skipped_for_long(self, peer: NodeId) -> bool:
+        if self._turn.now - self._skipped_since.get(peer, math.inf) < self._coordinator.request_timeout_s:
+            return False
+        del self._skipped_since[peer]
+        return True
 
     def _on_records(self, peer: NodeId, sequence: int, body: bytes) -> None:
         self._membership.answered(peer, self._turn.now)
