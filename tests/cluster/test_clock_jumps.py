@@ -89,6 +89,7 @@ def test_one_wrong_clock_expires_nothing_and_stops_nothing(how: str, hours: int)
     assert are_stamps_true(scene)
     assert [ask_both(1, f"EXISTS {key}s") for key in keys] == [[0]] * 3
     assert faults(scene, 1, seen_by=0) == [CLOCK_IGNORED]
+    assert hours == -48 or scene.node(1).membership.fitness.term == 0
     scene.skew(1, -hours * HOUR_MS)
     scene.wait_until(lambda: not scene.world.unrest())
     scene.run(0.5)

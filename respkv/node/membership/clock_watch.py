@@ -116,6 +116,7 @@ class ClockWatch:
             self._confirm()
         self._report_ignored_clock()
         self._refuse_writes(None if agreed_ms is not None and abs(agreed_ms) <= limit else self._excessive_skew_ms())
+        self._report_fitness()
         if self._has_started and not self.is_off:
             self._release_stamps()
         self._check_stamps()
@@ -179,8 +180,11 @@ class ClockWatch:
                 "corrected, or the clocks of most members agree"
             )
         self._turn.events.append(("warning", f"this node's clock is {text}"))
-        self._membership.fitness.set_fault(CLOCK, "its clock is too far from its peers'" if self.is_off else "")
-        self._membership.review(self._turn.now)
+
+    def _report_fitness(self) -> None:
+        # A starting node is usually off only until the next peer replies. That must not cost it a probation.
+        is_unfit = self.is_off and (self._has_started or self.is_confirmed)
+        self._membership.fitness.set_fault(CLOCK, "its clock is too far from its peers'" if is_unfit else "")
 
     def _check_stamps(self) -> None:
         turn = self._turn
