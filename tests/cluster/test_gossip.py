@@ -414,6 +414,6 @@ def test_false_claims_change_nothing_about_this_node(conversation: list[tuple[st
 
 def test_a_reply_without_the_clock_of_the_digest_is_read_and_so_is_one_with_further_fields() -> None:
     assert decode(msgspec.msgpack.encode([2, 7, [], [], [], []])) == Reply(7, [], [], [], [], digest_wall_ms=0)
-    assert decode(msgspec.msgpack.encode([2, 7, [], [], [], [], 5, "later"])) == Reply(
+    assert decode(msgspec.msgpack.encode([2, 7, [], [], [], [], 5, 0, "later"])) == Reply(
         7, [], [], [], [], digest_wall_ms=5
     )
