@@ -3,6 +3,7 @@
 python tools/chaos.py                                 # all scenes with respkv
 python tools/chaos.py --scene one-dies --against all  # one scene with all systems
 python tools/chaos.py --histories                     # are locks and transfers linearizable, under each fault?
+python tools/chaos.py --matrix runs.jsonl --against all  # how long do clients wait under each gray failure?
 """
 
 from __future__ import annotations
@@ -20,7 +21,11 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 os.environ.setdefault("RESPKV_COMPILED", "no")
 
 import tools.faults.bad_clients  # noqa: F401
-from tools.faults.ledger import Ledger, Writer
+from tools.faults import matrix
+from tools.faults.contenders import CONTENDERS
+from tools.faults.gray import FAULTS
+from tools.faults.ledger import TAGS, Ledger, Writer
+from tools.faults.probes import Pause, longest_pause, probing
 from tools.faults.scenes import NODES_AT_FIRST, SCENES
 from tools.faults.systems import DATABASE, NODES, SHARDED_NODES, SHARDS, SYSTEMS, running
 from tools.faults.workloads import ANOMALIES, recording
@@ -34,42 +39,44 @@ PROMISING = (LINEARIZABLE, SHARDS)
 """The systems whose histories must be accepted. They exist only with --histories."""
 CUTS = ("network-is-cut", "one-link-is-cut", "one-is-not-heard")
 HISTORY_SCENES = ("one-dies", "one-hangs", *CUTS, "disk-is-wiped", "clock-jumps", "three-five-three")
-HISTORY_COLUMNS = ("succeeded", "refused", "unknown", *ANOMALIES, "history", "longest pause")
+HISTORY_COLUMNS = ("succeeded", "refused", "unknown", *ANOMALIES, "history")
 CLOCK_ERROR_S = 0.1
 
 
-def play(scene: str, against: str, seconds: float, folder: Path, *, directives: Sequence[str]) -> Ledger:
+def play(scene: str, against: str, seconds: float, folder: Path, *, directives: Sequence[str]) -> tuple[Ledger, Pause]:
     """Play a scene on a new system under load, and compare the data with the replies afterwards."""
     ledger = Ledger()
     with running(against, folder, directives, count=NODES_AT_FIRST.get(scene, NODES)) as system:
         writers = [Writer(f"w{index}", system.client(index), ledger, pause_s=PAUSE_S) for index in range(WRITERS)]
+        # Writers wait for their replies, so their pauses would show their timeouts. Probes do not wait. They run on the
+        # last machine, which only the scenes that harm all machines touch.
+        targets = [system.counter(f"probe{tag}", system.machines[-1]) for tag in {*TAGS, system.tag_led_by_first()}]
         for writer in writers:
             writer.start()
         try:
-            SCENES[scene](system, seconds)
+            with probing(targets) as prober:
+                SCENES[scene](system, seconds)
         finally:
             for writer in writers:
                 writer.end()
             for writer in writers:
                 writer.join()
-        ledger.close()
         failures = [writer.failure for writer in writers if writer.failure]
         if failures:
             raise failures[0]
         system.wait_healed()
         system.wait_equal(key for _, key in ledger.fates)
         ledger.check(system.client(0))
-    return ledger
+    return ledger, max(longest_pause(each, ended_s=prober.ended_s) for each in prober.probes.values())
 
 
 def count_elements(scene: str, against: str, folder: Path, options: argparse.Namespace) -> bool:
     """Play a scene, and print its line of the table. Returns False if respkv has wrong elements."""
-    ledger = play(scene, against, options.seconds, folder, directives=options.directives.split())
+    ledger, pause = play(scene, against, options.seconds, folder, directives=options.directives.split())
     counts = ledger.outcomes + ledger.wrong
-    print_row(scene, against, *(f"{counts[name]:,}" for name in COLUMNS), f"{ledger.longest_gap[0]:.1f} s")
+    print_row(scene, against, *(f"{counts[name]:,}" for name in COLUMNS), f"{pause} s")
     if options.v:
-        told = [f"longest gap: {ledger.longest_gap}", *map(str, ledger.errors.most_common())]
-        print("\n".join([*told, *ledger.examples[:EXAMPLES]]), flush=True)
+        print("\n".join([*map(str, ledger.errors.most_common()), *ledger.examples[:EXAMPLES]]), flush=True)
     return against != "respkv" or not ledger.wrong.total()
 
 
@@ -87,7 +94,7 @@ def check_history(scene: str, against: str, folder: Path, options: argparse.Name
     unknown = sum(each.is_unknown for each in operations)
     counts = (succeeded, len(operations) - succeeded - unknown, unknown, *anomalies.values())
     verdict = "rejected" if is_rejected else "undecided" if findings else "accepted"
-    print_row(scene, against, *(f"{each:,}" for each in counts), verdict, f"{history.pause_s:.1f} s")
+    print_row(scene, against, *(f"{each:,}" for each in counts), verdict)
     (folder / "history.txt").write_text("".join(f"{each}\n" for each in operations))
     if options.v or against in PROMISING:
         print("".join(f"{each.text}\n" for each in findings[:EXAMPLES]), end="", flush=True)
@@ -100,22 +107,47 @@ def print_row(*cells: str) -> None:
     print(f"| {' | '.join(cells)} |", flush=True)
 
 
-def main(arguments: list[str]) -> int:
-    """Play the scenes, and print a table."""
+def parse(arguments: list[str]) -> argparse.Namespace:
+    """Return the options, with the defaults of the chosen mode."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--histories", action="store_true", help="check locks, names, transfers and a queue")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--histories", action="store_true", help="check locks, names, transfers and a queue")
+    mode.add_argument("--matrix", type=Path, metavar="FILE", help="measure gray failures, and add the runs to FILE")
     parser.add_argument("--scene", choices=SCENES, action="append", help="play only this one; can be repeated")
-    parser.add_argument("--against", choices=[*PROMISING, *SYSTEMS, "all"], action="append", help="can be repeated")
-    parser.add_argument("--seconds", type=float, default=20.0, help="how long the clients write in each scene")
+    parser.add_argument("--fault", choices=FAULTS, action="append", help="like --scene, for --matrix")
+    names = dict.fromkeys([*PROMISING, *SYSTEMS, *CONTENDERS, "all"])
+    parser.add_argument("--against", choices=names, action="append", help="can be repeated")
+    parser.add_argument("--seconds", type=float, help="the length of a scene (20), or of a fault of --matrix (10)")
+    parser.add_argument("--runs", type=int, default=5, help="how many runs each cell of --matrix has")
+    parser.add_argument("--jobs", type=int, default=1, help="how many runs of --matrix go side by side")
     parser.add_argument("--directives", default="", metavar="'--NAME VALUE ...'", help="change settings of respkv")
     parser.add_argument("--keep", type=Path, help="keep data and logs in this new directory")
     parser.add_argument("-v", action="store_true", help="show errors, and what is wrong")
     options = parser.parse_args(arguments)
-    known = [*PROMISING, *SYSTEMS] if options.histories else [*SYSTEMS]
-    systems = known if "all" in (options.against or ()) else options.against or known[:1]
-    if unknown := [each for each in systems if each not in known]:
-        parser.error(f"--against {unknown[0]} needs --histories")
-    columns = ("scene", "system", *(HISTORY_COLUMNS if options.histories else (*COLUMNS, "longest gap")))
+    known = [*CONTENDERS] if options.matrix else [*PROMISING, *SYSTEMS] if options.histories else [*SYSTEMS]
+    options.against = known if "all" in (options.against or ()) else options.against or known[:1]
+    if unknown := [each for each in options.against if each not in known]:
+        parser.error(f"--against {unknown[0]} needs {'--histories' if unknown[0] in PROMISING else '--matrix'}")
+    if options.scene if options.matrix else options.fault:
+        parser.error("--matrix takes --fault, and the other modes take --scene")
+    if options.seconds is None:
+        options.seconds = 10.0 if options.matrix else 20.0
+    if min(options.seconds, options.runs, options.jobs) <= 0:
+        parser.error("--seconds, --runs and --jobs must be positive")
+    return options
+
+
+def main(arguments: list[str]) -> int:
+    """Play the scenes, and print a table."""
+    options = parse(arguments)
+    systems = options.against
+    if options.matrix:
+        settings = matrix.Settings(options.seconds, options.directives, os.environ["RESPKV_COMPILED"])
+        cells = matrix.Matrix(options.matrix, settings, faults=options.fault or [*FAULTS], systems=systems)
+        is_complete = cells.measure(runs=options.runs, jobs=options.jobs, keep=options.keep)
+        print(cells.tables())
+        return 0 if is_complete else 1
+    columns = ("scene", "system", *(HISTORY_COLUMNS if options.histories else (*COLUMNS, "longest pause")))
     print_row(*columns)
     print("|" + "---|" * len(columns), flush=True)
     is_fine = True

@@ -19,7 +19,8 @@ from random import Random
 from tools import programs
 from tools.benchmarks.databases import leader_of
 from tools.benchmarks.replay import Replayer, encode
-from tools.benchmarks.servers import Etcd, etcd_cluster, redis_server
+from tools.benchmarks.servers import redis_server
+from tools.cluster.etcd import Etcd, etcd_cluster
 from tools.cluster.harness import Cluster, NodeProcess, running_cluster, wait_until
 
 DATABASE = 2

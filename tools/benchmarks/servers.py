@@ -1,20 +1,17 @@
-"""The servers that tools/benchmark.py compares with: Valkey, redis-server and etcd. Also the time of a server."""
+"""The servers that tools/benchmark.py compares with: Valkey and redis-server. Also the time of a server."""
 
 from __future__ import annotations
 
 import contextlib
 import ctypes
-import http.client
-import json
 import os
 import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from tools import programs
-from tools.cluster.harness import HOST, NodeProcess, free_ports, wait_until
+from tools.cluster.harness import HOST, NodeProcess, wait_until
 from tools.faults import systems
 
 VALKEY = "valkey-9"
@@ -88,53 +85,3 @@ def valkey_sentinel(primary: NodeProcess, *, name: str) -> Iterator[NodeProcess]
         yield node
     finally:
         node.kill()
-
-
-class Etcd:
-    """Three nodes of etcd with default settings. Its methods use the JSON gateway, which is too slow for loads."""
-
-    def __init__(self, program: str, folder: Path) -> None:
-        ports = free_ports(6)
-        self.nodes = [NodeProcess(f"e{at}", folder=folder / f"e{at}", ports=ports[at::3]) for at in range(3)]
-        members = ",".join(f"{node.name}=http://{HOST}:{node.cluster_port}" for node in self.nodes)
-        for node in self.nodes:
-            clients, peers = f"http://{HOST}:{node.port}", f"http://{HOST}:{node.cluster_port}"
-            node.entry = [program]
-            node.arguments = ["--name", node.name, "--data-dir", str(node.folder), "--initial-cluster", members]
-            node.arguments += ["--listen-client-urls", clients, "--advertise-client-urls", clients]
-            node.arguments += ["--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers]
-
-    @staticmethod
-    def _post(node: NodeProcess, path: str, body: dict[str, str], timeout_s: float) -> Any:
-        """Return the reply, or None after an error."""
-        with contextlib.closing(http.client.HTTPConnection(HOST, node.port, timeout=timeout_s)) as connection:
-            connection.request("POST", f"/v3/{path}", json.dumps(body))
-            response = connection.getresponse()
-            return json.load(response) if response.status == http.client.OK else None
-
-    def _leads(self, node: NodeProcess) -> bool:
-        status = self._post(node, "maintenance/status", {}, 5.0)
-        return bool(status) and status.get("leader") == status["header"]["member_id"]
-
-    def leader(self) -> NodeProcess:
-        """Wait until there is a leader, and return it."""
-        leader: NodeProcess = wait_until("etcd has a leader", lambda: next(filter(self._leads, self.nodes), None))
-        return leader
-
-    def write(self, node: NodeProcess, timeout_s: float) -> bool:
-        """Write a key through a node, and return whether that succeeded."""
-        return self._post(node, "kv/put", {"key": "cHJvYmU=", "value": "MQ=="}, timeout_s) is not None
-
-
-@contextlib.contextmanager
-def etcd_cluster(program: str, folder: Path) -> Iterator[Etcd]:
-    """Run three nodes of etcd."""
-    folder.mkdir()
-    etcd = Etcd(program, folder)
-    with contextlib.ExitStack() as stack:
-        for node in etcd.nodes:
-            node.start()
-            stack.callback(node.kill)
-        for node in etcd.nodes:
-            wait_until(f"{node.name} of etcd serves", partial(etcd.write, node, 5.0))
-        yield etcd

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import time
 from collections.abc import Sequence
 from dataclasses import replace
@@ -114,10 +113,3 @@ class Recorder(redis.Redis):
 
 def has_succeeded(operation: Operation) -> bool:
     return operation.reply is not UNKNOWN and not isinstance(operation.reply, Exception)
-
-
-def longest_pause_s(operations: Sequence[Operation], *, began_s: float, ended_s: float) -> float:
-    """Return the longest time in which no command of any client succeeded. WATCH does not count."""
-    times = [each.replied_s for each in operations if has_succeeded(each) and b"WATCH" not in each.words[:1]]
-    times = sorted([began_s, ended_s, *(each for each in times if began_s < each < ended_s)])
-    return max(later - earlier for earlier, later in itertools.pairwise(times))

@@ -6,7 +6,6 @@ Each write adds an *element* that no other write has. So it can be seen afterwar
 from __future__ import annotations
 
 import threading
-import time
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -109,35 +108,19 @@ class Ledger:
     outcomes: Counter[str] = field(default_factory=Counter)
     """How many writes were acknowledged, refused, or have an unknown end."""
     errors: Counter[str] = field(default_factory=Counter)
-    answered: dict[str, float] = field(default_factory=dict)
-    """When a write to the keys of each hash tag was last acknowledged."""
-    longest_gap: tuple[float, str, str] = (0.0, "", "")
-    """How long no write to the keys of some hash tag was acknowledged, in seconds, the tag, and when this ended."""
     wrong: Counter[str] = field(default_factory=Counter)
     """How many elements were lost, doubled or revived."""
     examples: list[str] = field(default_factory=list)
     lock: threading.Lock = field(default_factory=threading.Lock)
 
-    def count(self, outcome: str, key: str) -> None:
-        """Count an outcome. An acknowledged write ends the gap of its hash tag."""
-        now, tag = time.monotonic(), key[key.index("{") :]
+    def count(self, outcome: str) -> None:
         with self.lock:
             self.outcomes[outcome] += 1
-            if outcome == "acknowledged":
-                self.longest_gap = max(self.longest_gap, (now - self.answered.get(tag, now), tag, time.strftime("%X")))
-                self.answered[tag] = now
 
     def count_error(self, error: Exception) -> None:
         """Count an error by its beginning."""
         with self.lock:
             self.errors[f"{type(error).__name__}: {str(error)[:60]}"] += 1
-
-    def close(self) -> None:
-        """End the gaps that are still open."""
-        now = time.monotonic()
-        self.longest_gap = max(
-            [self.longest_gap, *((now - then, tag, time.strftime("%X")) for tag, then in self.answered.items())]
-        )
 
     def check(self, client: Client) -> None:
         """Read all keys, and compare them with the fates."""
@@ -216,18 +199,18 @@ class Writer(threading.Thread):
         own = self._own[name, key]
         fates = self._ledger.fates[name, key]
         if kind.move and self._random.random() < MOVES:
-            self._ask(key, fill(kind.move, key))
+            self._ask(fill(kind.move, key))
             return
         if kind.remove and own and self._random.random() < REMOVALS:
             gone, added = own if name == "string" else [self._random.choice(own)], []
-            outcome, reply = self._ask(key, fill(kind.remove, key, gone[0]))
+            outcome, reply = self._ask(fill(kind.remove, key, gone[0]))
             if outcome == "acknowledged" and not reply:
                 # A removal that does not find the element has not seen it. So it must stay.
                 return
         else:
             gone, added = own if name == "string" else [], [f"{element}.{index}" for index in range(kind.count)]
             words = fill(kind.add, key) + [word for each in added for word in fill(kind.each, key, each)]
-            outcome, reply = self._ask(key, words)
+            outcome, reply = self._ask(words)
         if outcome == "refused":
             fates.update(dict.fromkeys(added, Fate.GONE))
             return
@@ -243,7 +226,7 @@ class Writer(threading.Thread):
         elif name == "string":
             self._strings += 1
 
-    def _ask(self, key: str, words: list[str]) -> tuple[str, Any]:
+    def _ask(self, words: list[str]) -> tuple[str, Any]:
         """Run a command, and return its outcome and its reply or error."""
         outcome, reply = "acknowledged", None
         try:
@@ -251,5 +234,5 @@ class Writer(threading.Thread):
         except (redis.RedisError, OSError, AttributeError) as error:
             outcome, reply = "refused" if is_refusal(error) else "unknown", error
             self._ledger.count_error(error)
-        self._ledger.count(outcome, key)
+        self._ledger.count(outcome)
         return outcome, reply

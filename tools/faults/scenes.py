@@ -16,7 +16,7 @@ from random import Random
 
 from tools.cluster.cuts import cut
 from tools.cluster.harness import PROGRAM, NodeProcess
-from tools.faults.systems import System
+from tools.faults.systems import Machine, System
 
 Scene = Callable[[System, float], None]
 SCENES: dict[str, Scene] = {}
@@ -51,6 +51,24 @@ def start(processes: Iterable[NodeProcess]) -> None:
     for process in processes:
         if not process.is_running:
             process.start()
+
+
+class Clock:
+    """The time of day of a machine. Its processes must be started afterwards."""
+
+    def __init__(self, machine: Machine) -> None:
+        self._path = machine[0].folder.with_suffix(".clock")
+        self._path.write_bytes(bytes(8))
+        library = self._path.with_name("clock.so")
+        if not library.exists():
+            subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("clock.c")], check=True)
+        for process in machine:
+            process.entry = ["env", f"LD_PRELOAD={library}", f"CHAOS_CLOCK={self._path}", *(process.entry or PROGRAM)]
+
+    def shift(self, offset_s: int) -> None:
+        """Set how far the clock is ahead."""
+        with self._path.open("r+b", buffering=0) as file:
+            file.write(offset_s.to_bytes(8, sys.byteorder, signed=True))
 
 
 @scene
@@ -185,20 +203,13 @@ def disk_is_wiped(system: System, seconds: float) -> None:
 @scene
 def clock_jumps(system: System, seconds: float) -> None:
     """The clock of a machine jumps by seconds, then by an hour, in both directions."""
-    clock = system.machines[0][0].folder.with_name("clock")
-    library = clock.with_suffix(".so")
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("clock.c")], check=True)
-    clock.write_bytes(bytes(8))
     kill(system.machines[0])
-    for process in system.machines[0]:
-        process.entry = ["env", f"LD_PRELOAD={library}", f"CHAOS_CLOCK={clock}", *(process.entry or PROGRAM)]
+    clock = Clock(system.machines[0])
     start(system.machines[0])
     system.wait_healed()
-    with clock.open("r+b", buffering=0) as file:
-        for offset_s in (3, -3, 3600, -3600, 0):
-            time.sleep(seconds / 5)
-            file.seek(0)
-            file.write(offset_s.to_bytes(8, sys.byteorder, signed=True))
+    for offset_s in (3, -3, 3600, -3600, 0):
+        time.sleep(seconds / 5)
+        clock.shift(offset_s)
 
 
 @scene

@@ -12,6 +12,7 @@ import subprocess
 import time
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from random import SystemRandom
 from typing import Any
@@ -26,14 +27,18 @@ from respkv.placement.slots import key_slot
 from tools.cluster.harness import Cluster, NodeProcess, free_ports, wait_until
 from tools.cluster.wire import Wire, Word, is_error
 from tools.faults.ledger import Client
+from tools.faults.probes import Address, Lookup, Target, resp
 
 DOWN_AFTER_MS = 5000
-"""When Redis takes a node for down. The defaults are 30 and 15 seconds; respkv needs about three."""
+"""When Redis takes a node for down. The defaults are 30 and 15 seconds."""
 REPLY_S = 5
 OPTIONS: dict[str, Any] = {"decode_responses": True, "socket_timeout": REPLY_S, "retry": Retry(NoBackoff(), 0)}
 """By default redis-py repeats commands that may have been executed, so increments would count twice."""
+SYNC_AT_ONCE = ("--repl-diskless-sync-delay", "0")
+ASK_FOR_MASTER = ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "main")
 AVOIDED_S = 5.0
 LOOKUP_S = 0.5
+TAGS_TRIED = 1000
 NODES = 5
 SHARDED_NODES = 6
 DATABASE = 2
@@ -82,6 +87,24 @@ class System:
     def server_of(self, key: str, *, asking: int) -> tuple[str, int]:
         """Return where to send the commands for a key, according to the machine with an index. Raises OSError."""
         raise NotImplementedError
+
+    def tag_led_by_first(self) -> str:
+        """Return a hash tag whose keys in database 0 the first machine leads."""
+        return next(tag for number in range(TAGS_TRIED) if self._first_leads(tag := f"{{{number}}}"))
+
+    def wait_first_leads(self, tag: str) -> None:
+        wait_until("the first machine leads", partial(self._first_leads, tag))
+
+    def _first_leads(self, key: str) -> bool:
+        return self.server_of(key, asking=0)[0] == self.machines[0][0].host
+
+    def counter(self, key: str, machine: Machine) -> Target:
+        """Return how a client on a machine increments a key."""
+        raise NotImplementedError
+
+    def peer_ports(self, machine: Machine) -> list[int]:
+        """Return the ports of a machine to which the other machines connect."""
+        return [process.cluster_port for process in machine]
 
     def greet(self, wire: Wire) -> bool:
         """Prepare a new connection to that server, and return whether it may be used."""
@@ -183,6 +206,21 @@ class Respkv(System):
         (node,) = machines[asking % len(machines)]
         return node.host, node.port
 
+    def wait_first_leads(self, tag: str) -> None:
+        """The ring decides who leads the tag, but the leader of a linearizable database can be another replica."""
+        (node,), name = self.machines[0], f"db{self.database}"
+        wait_until(
+            f"{node.name} leads {name}",
+            lambda: _master_in(look_up(self.machines[1][0], *ASK_FOR_MASTER[:2], name)) == (node.host, node.port),
+        )
+
+    def _first_leads(self, key: str) -> bool:
+        told = self.machines[0][0].whereabouts(key)["replicas"]
+        return bool(next(each["port"] for each in told if each["role"] == "primary") == self.machines[0][0].port)
+
+    def counter(self, key: str, machine: Machine) -> Target:
+        return resp(machine[0], "INCR", key)
+
     def greet(self, wire: Wire) -> bool:
         return bool(wire.ask("SELECT", self.database) == b"OK")
 
@@ -271,14 +309,20 @@ def redis_server(folder: Path, name: str, host: str, *options: str) -> NodeProce
     return node
 
 
+def _master_in(reply: Any) -> Address:
+    host, port = reply
+    return host.decode(), int(port)
+
+
 class WithSentinel(System):
     """A master, a replica, and three Sentinels. The third one has a machine of its own."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *, down_after_ms: int = DOWN_AFTER_MS) -> None:
         super().__init__()
+        self._down_after_ms = down_after_ms
         self._hosts = addresses(5)
         hosts = self._hosts[:3]
-        master = redis_server(folder, "redis1", hosts[0])
+        master = redis_server(folder, "redis1", hosts[0], *SYNC_AT_ONCE)
         replica = redis_server(folder, "redis2", hosts[1], "--replicaof", f"{hosts[0]} {master.port}")
         self.servers = [master, replica]
         self.sentinels = [self._sentinel(folder, index, host) for index, host in enumerate(hosts)]
@@ -294,7 +338,9 @@ class WithSentinel(System):
             "protected-mode no",
             f"dir {node.folder}",
             f"sentinel monitor main {master.host} {master.port} 2",
-            f"sentinel down-after-milliseconds main {DOWN_AFTER_MS}",
+            f"sentinel down-after-milliseconds main {self._down_after_ms}",
+            # After a split vote, Sentinels wait twice this long. The default is three minutes.
+            f"sentinel failover-timeout main {2 * self._down_after_ms}",
         ]
         configuration = node.folder / "sentinel.conf"
         configuration.write_text("\n".join(lines) + "\n")
@@ -302,14 +348,17 @@ class WithSentinel(System):
         return node
 
     def start(self) -> None:
-        for machine in self.machines:
-            for process in machine:
-                process.start()
+        # A Sentinel asks the master for its replicas at once, and then only every ten seconds.
+        for server in self.servers:
+            server.start()
+            wait_until(f"{server.name} serves", partial(server.ask, "PING"))
         self.wait_healed()
+        for each in self.sentinels:
+            each.start()
         for each in self.sentinels:
             wait_until(
                 f"{each.name} knows the others",
-                lambda each=each: "sentinels=3" in each.info("sentinel")["master0"],  # type: ignore[misc]
+                lambda each=each: "slaves=1,sentinels=3" in each.info("sentinel")["master0"],  # type: ignore[misc]
             )
 
     def client(self, index: int) -> Client:
@@ -320,8 +369,14 @@ class WithSentinel(System):
 
     def server_of(self, key: str, *, asking: int) -> tuple[str, int]:
         sentinel = self.sentinels[asking % len(self.sentinels)]
-        host, port = look_up(sentinel, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "main")
-        return host.decode(), int(port)
+        return _master_in(look_up(sentinel, *ASK_FOR_MASTER))
+
+    def counter(self, key: str, machine: Machine) -> Target:
+        return resp(machine[-1], "INCR", key, lookup=Lookup(ASK_FOR_MASTER, _master_in))
+
+    def peer_ports(self, machine: Machine) -> list[int]:
+        """Replicas and Sentinels use the same ports as clients."""
+        return [process.port for process in machine]
 
     def wait_healed(self) -> None:
         wait_until("there is a master with a replica", self._is_whole)
@@ -359,12 +414,21 @@ def client_address(node: NodeProcess) -> str:
     return f"{node.host}:{node.port}"
 
 
+def _servers_in(slots: Any, key: str) -> list[Address]:
+    """Return the master of a key and its replicas, from a reply to CLUSTER SLOTS."""
+    slot = key_slot(key.encode())
+    for first, last, *servers in slots:
+        if first <= slot <= last:
+            return [(host.decode(), port) for host, port, *_ in servers]
+    raise ConnectionError(f"{key} has no master")
+
+
 class RedisClusterSystem(System):
     """Three masters with a replica each."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *, down_after_ms: int = DOWN_AFTER_MS) -> None:
         super().__init__()
-        options = ["--cluster-enabled", "yes", "--cluster-node-timeout", str(DOWN_AFTER_MS)]
+        options = ["--cluster-enabled", "yes", "--cluster-node-timeout", str(down_after_ms), *SYNC_AT_ONCE]
         # A replica is only listed in CLUSTER SLOTS once it has received something.
         options += ["--repl-ping-replica-period", "1"]
         self.nodes = [
@@ -381,6 +445,12 @@ class RedisClusterSystem(System):
             wait_until(f"{node.name} serves", lambda node=node: node.ask("PING"))  # type: ignore[misc]
         self._manage("create", *map(client_address, self.nodes), "--cluster-replicas", "1", "--cluster-yes")
         self.wait_healed()
+        # A master refuses its vote to a node that it does not know as a replica yet.
+        for node in self.nodes:
+            wait_until(
+                f"{node.name} knows the replicas",
+                lambda node=node: node.ask("CLUSTER", "NODES").count(b"slave") == len(self.nodes) // 2,  # type: ignore[misc]
+            )
 
     def _manage(self, *words: str) -> bool:
         """Run `redis-cli --cluster`, and return whether it succeeded."""
@@ -403,13 +473,12 @@ class RedisClusterSystem(System):
         machines = list(self.machines)
         return self._servers(key, machines[asking % len(machines)][0])[0]
 
-    def _servers(self, key: str, asked: NodeProcess) -> list[tuple[str, int]]:
-        """Return the master of a key and its replicas."""
-        slot = key_slot(key.encode())
-        for first, last, *servers in look_up(asked, "CLUSTER", "SLOTS"):
-            if first <= slot <= last:
-                return [(host.decode(), port) for host, port, *_ in servers]
-        raise ConnectionError(f"{asked.name} knows no master of {key}")
+    def counter(self, key: str, machine: Machine) -> Target:
+        lookup = Lookup(("CLUSTER", "SLOTS"), lambda slots: _servers_in(slots, key)[0])
+        return resp(machine[0], "INCR", key, lookup=lookup)
+
+    def _servers(self, key: str, asked: NodeProcess) -> list[Address]:
+        return _servers_in(look_up(asked, "CLUSTER", "SLOTS"), key)
 
     def wait_healed(self) -> None:
         for node in self.nodes:

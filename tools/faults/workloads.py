@@ -24,7 +24,7 @@ from respkv.simulation.linearizability import Finding, Operation, check
 from respkv.simulation.one_redis import Script, Words
 from tools.cluster.harness import wait_until
 from tools.faults.cluster_histories import ClusterRecorder
-from tools.faults.histories import TAG, TAG_START, FailedError, Recorder, has_succeeded, longest_pause_s
+from tools.faults.histories import TAG, TAG_START, FailedError, Recorder, has_succeeded
 from tools.faults.systems import Sharded, System
 
 TAGS_MAX = 3
@@ -65,14 +65,10 @@ class Keys:
     """The keys of one hash tag. `name` is a prefix."""
 
     def __init__(self, tag: str) -> None:
-        self.tag = tag.encode()
         self.lock, self.fence, self.queue, self.name = (
-            self.tag + name for name in (b"lock", b"fence", b"queue", b"name:")
+            tag.encode() + name for name in (b"lock", b"fence", b"queue", b"name:")
         )
-        self.accounts = [b"%baccount:%d" % (self.tag, number) for number in range(3)]
-
-    def are_used_by(self, operation: Operation) -> bool:
-        return any(word.startswith(self.tag) for words in operation.transaction or [operation.words] for word in words)
+        self.accounts = [b"%baccount:%d" % (tag.encode(), number) for number in range(3)]
 
 
 class Worker(threading.Thread):
@@ -137,7 +133,6 @@ class History:
 
     keys: list[Keys]
     clients: list[Recorder]
-    pause_s: float = 0.0
 
     @property
     def operations(self) -> list[Operation]:
@@ -206,23 +201,17 @@ def recording(system: System) -> Iterator[History]:
     for account in [account for each in keys for account in each.accounts]:
         _insist(auditor, "SET", account, BALANCE, "NX")
     auditor.hang_up()
-    began_s = time.monotonic()
     for worker in workers:
         worker.start()
     try:
         yield history
     finally:
-        ended_s = time.monotonic()
         enough.set()
         for worker in workers:
             worker.join()
     for worker in workers:
         if worker.failure:
             raise worker.failure
-    history.pause_s = max(
-        longest_pause_s(list(filter(each.are_used_by, history.operations)), began_s=began_s, ended_s=ended_s)
-        for each in keys
-    )
     system.wait_healed()
     for each in keys:
         _read_all(auditor, each, history.operations)

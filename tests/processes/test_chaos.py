@@ -1,0 +1,41 @@
+"""`tools/chaos.py` measures pauses that no timeout of its own explains, and its matrix can be resumed."""
+
+import json
+import math
+import subprocess
+import sys
+
+import pytest
+
+from tests.processes.namespaces import UNSHARE
+from tests.support.client_programs import PATIENT
+from tools.cluster.harness import PATIENCE_S, ROOT
+from tools.faults.probes import Pause, Probe, longest_pause, missed_share
+
+
+def test_a_pause_ends_with_the_first_success_of_any_later_probe():
+    late, lost = Probe(1, succeeded_s=6), Probe(2, succeeded_s=math.inf)
+    probes = [Probe(0, succeeded_s=0.125), late, lost, Probe(3, succeeded_s=3.125)]
+    assert longest_pause(probes, ended_s=8) == Pause(2.125)
+    assert missed_share(probes, ended_s=8) == pytest.approx(0.5)
+    assert str(longest_pause([*probes, Probe(4)], ended_s=8)) == "> 4"
+
+
+@pytest.mark.cluster
+@pytest.mark.slow
+@pytest.mark.stock("ip", "iptables", "unshare")
+def test_the_matrix_does_a_run_once_and_prints_its_row(tmp_path):
+    if subprocess.run([*UNSHARE, "iptables", "--list"], capture_output=True, check=False).returncode:
+        pytest.skip("this system allows no network namespace with iptables")
+    path = tmp_path / "runs.jsonl"
+    options = ["--matrix", path, "--fault", "silent-death", "--runs", "1", "--seconds", "1"]
+    options.append(f"--directives={' '.join(PATIENT)}")
+    outputs = [
+        subprocess.check_output([*UNSHARE, sys.executable, ROOT / "tools/chaos.py", *options], timeout=PATIENCE_S)
+        for _ in range(2)
+    ]
+    (run,) = map(json.loads, path.read_text().splitlines())
+    assert run["cells"]["respkv: linearizable"]["twice"] == 0
+    assert outputs[0] == outputs[1]
+    assert outputs[0].count(b"| silent death |") == 2
+    assert b"not measured" not in outputs[0]
