@@ -151,7 +151,7 @@ class Health:
 
     def longest_delay_s(self, now: float) -> float:
         """Return the longest round trip of a digest, which counts less as it ages."""
-        return self.peak_s * 0.5 ** ((now - self.peak_at) / SLACK_HALF_LIFE_S)
+        return self.peak_s * math.pow(0.5, (now - self.peak_at) / SLACK_HALF_LIFE_S)
 
     def note_delay(self, *, asked_at: float, now: float) -> None:
         delay_s = min(now - asked_at - self.distance_s, DELAY_MAX_S)
@@ -230,9 +230,11 @@ class Detector:
             health.sampled_at = latest
 
     def sample_wait(self, health: Health, *, now: float) -> None:
-        """Record whether this round finds a long wait for an answer."""
+        """Record whether this round finds a long wait for an answer. An outage is not slowness, and does not count."""
         allowed_s = WAIT_LONG * self._patience_s + self.slack_s(now) + 2 * health.distance_s
         is_long = now - health.waiting_since() >= allowed_s and not health.is_busy()
+        if is_long and now >= self.overdue_at(health, now=now):
+            return
         weight = self._interval_s / (WAITS_WINDOW * self._patience_s)
         health.long_waits_share += weight * (float(is_long) - health.long_waits_share)
 

@@ -320,6 +320,13 @@ class Membership:
         """
         return len(self._peers[node].round_trips_s) == ROUND_TRIPS_LEN
 
+    def is_awaited(self, node: NodeId, now: float) -> bool:
+        """Return whether a linked peer has answered nothing for longer than a round, although it was asked."""
+        peer = self._peers.get(node)
+        if peer is None or not peer.link_open:
+            return False
+        return now - peer.waiting_since() > self._settings.gossip_interval / 1000 + 2 * peer.distance_s
+
     def silence_s(self, node: NodeId, now: float) -> float:
         """Return for how long there has been no sign of life from a peer. 0 for this node and for strangers."""
         peer = self._peers.get(node)

@@ -125,6 +125,9 @@ class Liveness:
         for place in reversed(range(len(peer.asked))):
             asked_ms, asked_at = peer.asked[place]
             if asked_ms == wall_ms or not wall_ms:
+                if peer.confirmed_at < peer.opened_at <= asked_at:
+                    # The first answer over a new link: dialling again has repaired the fault.
+                    peer.complained_at = NEVER
                 peer.confirmed_at = asked_at
                 peer.note_delay(asked_at=asked_at, now=now)
                 del peer.asked[: place + 1]

@@ -173,10 +173,11 @@ class AntiEntropy:
         now = self._local.turn.now
         if now < self._look_at:
             return
-        if now - self._look_at > RETURN_S:
-            # This process was suspended. It gets no answers until the other nodes have reopened their links to it.
-            for pair in self._pairs.values():
-                pair.not_before = now + RETURN_S
+        was_suspended = now - self._look_at > RETURN_S
+        for peer, pair in self._pairs.items():
+            # A process that was suspended gets no answers until the other nodes have reopened their links to it.
+            if was_suspended or (self._local.membership.is_awaited(peer, now)):
+                pair.not_before = max(pair.not_before, now + RETURN_S)
         self._look_at = now + LOOK_S
         self._is_sparing = self._local.background.pace().is_sparing
         may_lag = self._is_sparing and not self._local.table.whole.stage

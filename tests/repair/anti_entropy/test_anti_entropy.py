@@ -144,7 +144,7 @@ def test_a_process_that_was_stopped_waits_for_its_links_before_it_compares() -> 
     scene.process(2).stop(6.0)
     scene.run(5.0)
     assert scene.ask(0, "SET k v") == [b"OK"]
-    scene.run(2.5)
+    scene.run(3.5)
     assert scene.differences() == []
     assert stopped.figures.exchanges_failed == 0
 

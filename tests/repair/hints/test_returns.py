@@ -46,6 +46,8 @@ def return_beside_a_silent_replica() -> tuple[Scene, str]:
     """Cut off n0 silently, and reset the link between n1 and n2. Returns the scene, and a key that n1 leads."""
     scene = Scene(nodes=3)
     key = scene.key_of(primary=1)
+    # Otherwise n0 would soon be unfit, and nobody would wait for it.
+    scene.pose_as_earlier_release(2)
     scene.cut(*both_ways(0, 1, 2))
     scene.world.network.reset(scene.process(1), scene.process(2))
     scene.run(0.01)
@@ -67,7 +69,10 @@ def test_a_leader_waits_again_for_a_node_that_is_no_longer_suspected() -> None:
     assert scene.ask(1, f"INCR {key}") == [1]
     scene.mend(*both_ways(0, 1, 2))
     scene.wait_until(lambda: not scene.node(1).coordinator.table.suspects, step_s=0.01)
-    scene.process(0).stop(0.2)
+    scene.process(0).stop(0.4)
+    scene.world.network.reset(scene.process(1), scene.process(2))
+    scene.run(0.01)
+    scene.wait_until(lambda: scene.process(2).me in scene.node(1).coordinator.table.usable, step_s=0.01)
     replies, took_s = scene.timed(1, f"INCR {key}")
     assert replies == [2]
     assert 0.2 <= took_s < 1.0
