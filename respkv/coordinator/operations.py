@@ -235,6 +235,10 @@ class Operations:
         self.lead: Callable[..., None]
         """Runs a command on the leader of its keys: `engine.forwarding.run_words`. Set by the owner."""
         self._conditions: list[tuple[_Gathering, Callable[[], bool], float]] = []
+        self._timeouts: dict[_Gathering, float] = {}
+        """The deadlines of awaited results. Each blocked client has one, so they are not checked in every turn."""
+        self._timeouts_due = math.inf
+        """No result times out before. It may be too early."""
         self._resting: deque[tuple[_Gathering, float]] = deque()
         self.running_count = 0
 
@@ -262,9 +266,20 @@ class Operations:
         if result.is_set:
             gathering.finish(True)
             return
-        result.resume = partial(gathering.finish, True)
+        result.resume = partial(self._end_wait, gathering)
         if result.timeout_s < math.inf:
-            self._conditions.append((gathering, _never, self.coordinator.turn.now + result.timeout_s))
+            deadline = self._timeouts[gathering] = self.coordinator.turn.now + result.timeout_s
+            self._timeouts_due = min(self._timeouts_due, deadline)
+
+    def _end_wait(self, gathering: _Gathering) -> None:
+        self._timeouts.pop(gathering, None)
+        gathering.finish(True)
+
+    def _time_out_results(self, now: float) -> None:
+        self._timeouts_due = min([each for each in self._timeouts.values() if each > now], default=math.inf)
+        for gathering in [gathering for gathering, deadline in self._timeouts.items() if deadline <= now]:
+            if self._timeouts.pop(gathering, None) is not None:
+                gathering.finish(False)
 
     def rest(self, gathering: _Gathering, until: float) -> None:
         """Resume in an idle turn."""
@@ -277,6 +292,8 @@ class Operations:
         """
         now = self.coordinator.turn.now
         self.rpc.expire()
+        if self._timeouts_due <= now:
+            self._time_out_results(now)
         if self._conditions:
             waiting, self._conditions = self._conditions, []
             for gathering, condition, deadline in waiting:
@@ -304,6 +321,8 @@ class Operations:
     def next_due(self) -> float:
         """Return when `expire` has to be called again."""
         due = self.rpc.next_due()
+        if self._timeouts:
+            due = min(due, self._timeouts_due)
         if self._conditions:
             now = self.coordinator.turn.now
             due = min(due, *(now if condition() else deadline for _, condition, deadline in self._conditions))

@@ -89,6 +89,10 @@ class Forwarding:
         """The routes when `_held` was looked through last."""
         self._answers: dict[RpcRequest, list[tuple[int, bool, bytes]]] = {}
         """The replies of this turn to the commands in each RPC of another node."""
+        self._ended_waits: list[RpcRequest] = []
+        """The RPCs of other nodes whose last wait has ended in this turn."""
+        self.on_waits_answered: Callable[[RpcRequest], None] | None = None
+        """Gets each such RPC once its replies were sent (see `node.peers.lost_answers`)."""
         self._started = self._turn.now
         self._is_starting = True
         self.detours: dict[int, NodeId] = {}
@@ -317,6 +321,7 @@ class Forwarding:
         write_by = request.came_at + PASSED_ON_TIMEOUTS * self._coordinator.request_timeout_s
         epoch, commands = argument
         sender = Sender(request.source, epoch=epoch, told_after=request.sent_after)
+        open_places: set[int] = set()
         for place, passed in enumerate(commands):
             words, joined, _, _, seen, _, forwarded_version = passed
             command = find_forwarded(words)
@@ -333,6 +338,10 @@ class Forwarding:
                 self.reply(request, place, NOT_KNOWN * max(len(joined), 1), has_replaced=False)
                 continue
             job.write_by = write_by
+            if words[0] == WAIT:
+                if not place:
+                    open_places.update(range(len(commands)))
+                job.open_places = open_places
             if forwarded_version is not None:
                 job.sender, job.sender_version = sender, forwarded_version
             self.run(job)
@@ -341,12 +350,19 @@ class Forwarding:
         """Answer a command of another node."""
         self._answers.setdefault(request, []).append((place, has_replaced, reply))
 
+    def note_waits_ended(self, request: RpcRequest) -> None:
+        self._ended_waits.append(request)
+
     def send_collected(self) -> None:
         """Send the replies of this turn to other nodes."""
         if self._answers:
             answers, self._answers = self._answers, {}
             for request, replies in answers.items():
                 request.answer(COMMANDS.encode_answer(replies))
+            while self._ended_waits:
+                request = self._ended_waits.pop()
+                if self.on_waits_answered is not None:
+                    self.on_waits_answered(request)
 
 
 class CommandJob(Job):
@@ -394,7 +410,7 @@ class CommandJob(Job):
 class _PassedJob(CommandJob):
     """A command that another node has sent."""
 
-    __slots__ = ("forwarding", "place", "request")
+    __slots__ = ("forwarding", "open_places", "place", "request")
 
     def __init__(
         self, forwarding: Forwarding, command: Command, passed: Passed, *, request: RpcRequest, place: int
@@ -407,9 +423,15 @@ class _PassedJob(CommandJob):
         self.forwarding = forwarding
         self.request = request
         self.place = place
+        self.open_places: set[int] | None = None
+        """In an RPC of waits: the places of those that have no reply yet. Its jobs share the set."""
 
     def finish(self) -> None:
         self.forwarding.reply(self.request, self.place, self.reply, has_replaced=self.has_replaced)
+        if self.open_places:
+            self.open_places.discard(self.place)
+            if not self.open_places:
+                self.forwarding.note_waits_ended(self.request)
 
     def is_wanted(self) -> bool:
         return self.request.source in self.forwarding.live.links

@@ -24,6 +24,9 @@ has failed or is overdue. The held commands from that node then fail, because th
 Rule 8: A held command fails at its deadline, however long the reservation lasts.
 Rule 9: After a write, the readers of a line (see `wait_list`) run only until one finds nothing. So a stream read must
 return nothing only if the stream has nothing for its whole line, whatever its COUNT is.
+Rule 10: The waits of an unresponsive node end with ELSEWHERE, because it may return with its links intact. Its offers
+end too: a late take is an ordinary pop. Its other reservations stay, because a late LMOVE would still add its element
+to the destination.
 """
 
 from __future__ import annotations
@@ -51,6 +54,7 @@ from respkv.leader.internal_names import (
     MOVE,
     NOTHING,
     RELEASE,
+    RESERVE,
     WAIT,
 )
 from respkv.leader.jobs import Job
@@ -129,6 +133,9 @@ class BlockedCommands:
         """The long scripts whose reservations have not been claimed, by token."""
         self._script_nodes: dict[bytes, NodeId] = {}
         """By token, the node that runs each claimed long script. Known only if the claim was not forwarded."""
+        self._offered: set[bytes] = set()
+        """The tokens of the reservations that are offers."""
+        self._unresponsive: frozenset[NodeId] = frozenset()
         self._is_released = False
         """Whether a reservation has ended, so that the held commands can continue."""
 
@@ -282,6 +289,8 @@ class BlockedCommands:
         if job.words[0] == WAIT and job.reply in NOTHING:
             self._after_nothing(job, decode_wait(job.words[1]))
             return []
+        if job.words[0] == WAIT and self._reservations.reserved:
+            self._note_offer(decode_wait(job.words[1]))
         if not job.is_write or job.words[0].upper() in self._taking:
             return []
         served: list[Job] = []
@@ -291,6 +300,8 @@ class BlockedCommands:
             changed = changed + [key for key in self._release_token(token) if key not in changed]
             if (released := self._waits.get(token)) is not None:
                 served += self._end(released, AGAIN)
+            if self._held and len(job.words) == 3:
+                served += self._end_held_wait(token)
             served += self._run_early_takes(job.keys[0])
         elif job.reply.startswith(b":") and self._offers.is_push_behind(job.words):
             job.reply = integer(max(self._offers.spare_count(job.keys[0]), len(job.words) - 2))
@@ -310,6 +321,21 @@ class BlockedCommands:
             self._begin(job, wait)
         else:
             job.reply = AGAIN
+
+    def _note_offer(self, wait: Wait) -> None:
+        """Remember the token of a wait that has run, if it has reserved a key for a take."""
+        for key, words in wait.commands.items():
+            if words[:1] == [RESERVE] and self._reservations.is_owner(key, wait.token):
+                self._offered.add(wait.token)
+
+    def _end_held_wait(self, token: bytes) -> list[Job]:
+        """End and return a held wait that its release has overtaken. Otherwise it could still pop an element."""
+        for job in self._held:
+            if job.words[0] == WAIT and token in job.words[1] and decode_wait(job.words[1]).token == token:
+                self._drop_held([job])
+                job.reply = AGAIN
+                return [job]
+        return []
 
     def _run_early_takes(self, key: bytes) -> list[Job]:
         """Run and return the pops that were held until the earlier offers of their key had ended (see `offers`)."""
@@ -401,6 +427,19 @@ class BlockedCommands:
             until=self._turn.now,
         )
 
+    def set_unresponsive(self, nodes: frozenset[NodeId]) -> None:
+        """End the offers of these nodes, and serve none of their waits (rule 10)."""
+        self._unresponsive = nodes
+        if nodes:
+            prefixes = tuple([node.encode() for node in nodes])
+            self._reservations.shorten(
+                lambda _, token: token in self._offered and token.startswith(prefixes), until=self._turn.now
+            )
+
+    def _can_deliver(self, job: Job) -> bool:
+        """Return whether the reply to a wait is likely to reach its node."""
+        return job.is_wanted() and job.source() not in self._unresponsive
+
     def _release_token(self, token: bytes) -> list[bytes]:
         """End the reservations with one token. Returns the keys that nobody has reserved any more."""
         return self._note_released([token], self._reservations.release_token(token))
@@ -414,6 +453,7 @@ class BlockedCommands:
         for token in tokens:
             self._unclaimed.pop(token, None)
             self._script_nodes.pop(token, None)
+            self._offered.discard(token)
         self._is_released = self._is_released or bool(freed)
         return freed
 
@@ -429,9 +469,9 @@ class BlockedCommands:
         assert key not in self._collecting  # Rule 1: an older wait may still arrive.
         assert not waiting.is_away  # Rule 3: it was answered already, so its element would be lost.
         job, wait = waiting.job, waiting.wait
-        if not job.is_wanted():
-            self._waits.discard(waiting.wait.token)
-            return False
+        if not self._can_deliver(job):
+            self._end(waiting, ELSEWHERE)
+            return True
         if not self._keyspace.has_loaded(job.keys):
             # BLMOVE writes another list, too.
             self._run_again([waiting])
@@ -445,6 +485,7 @@ class BlockedCommands:
         if job.reply in NOTHING:
             job.reply = b""
             return False
+        self._note_offer(wait)
         self._waits.discard(waiting.wait.token)
         return True
 
@@ -509,12 +550,15 @@ class BlockedCommands:
         self.end_run()
 
     def _fail_held(self, jobs: list[Job]) -> None:
-        """Fail some held commands. Commands that were held only because they share a key with them can then resume."""
-        failed = set(jobs)
-        self._held = [job for job in self._held if job not in failed]
+        self._drop_held(jobs)
+        self.give_up(jobs, _RESERVED)
+
+    def _drop_held(self, jobs: list[Job]) -> None:
+        """Remove some held commands. Those that were held only because they share a key with them can then resume."""
+        dropped = set(jobs)
+        self._held = [job for job in self._held if job not in dropped]
         if self._held_keys != {key for job in self._held for key in job.keys}:
             self._is_released = True
-        self.give_up(jobs, _RESERVED)
 
     def _time_out(self, waiting: Waiter) -> None:
         if waiting.is_away:
@@ -561,11 +605,17 @@ class BlockedCommands:
 
     def _run_again(self, waiting: list[Waiter]) -> None:
         """Run commands as if they had just arrived, the one that has waited longest first."""
-        for each in waiting:
+        resumed: list[Job] = []
+        for each in sorted(waiting):
+            if not self._can_deliver(each.job):
+                for job in self._end(each, ELSEWHERE):
+                    job.finish()
+                continue
             milliseconds = max(math.ceil((each.due - self._turn.now) * 1000), 0)
-            self._let_go(each, comes_back=each.job.is_wanted())
+            self._let_go(each, comes_back=True)
             each.job.words = msgspec.structs.replace(each.wait, milliseconds=milliseconds).words()
-        self._resume([each.job for each in sorted(waiting) if each.job.is_wanted()])
+            resumed.append(each.job)
+        self._resume(resumed)
 
     def end_all(self, is_meant: Callable[[bytes], bool]) -> None:
         """End the waits and reservations of the keys for which `is_meant` holds. The clients' nodes retry the waits."""
@@ -577,7 +627,7 @@ class BlockedCommands:
 
         Also end the waits whose link has broken, because the link may be open again by the time they would be served.
         """
-        for waiting in [each for each in self._waits if not (leads(each.job.keys[0]) and each.job.is_wanted())]:
+        for waiting in [each for each in self._waits if not (leads(each.job.keys[0]) and self._can_deliver(each.job))]:
             for job in self._end(waiting, ELSEWHERE):
                 job.finish()
         # Run the held commands again, so that waits among them move, too. The release that they wait for goes to the

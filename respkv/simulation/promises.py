@@ -24,6 +24,7 @@ from respkv.coordinator.restamping import SLOW_S
 from respkv.databases import is_linearizable, prefix_of
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.types.sorted_sets import SortedSet
+from respkv.leader.takeovers import DISPUTE_MAX_S
 from respkv.simulation.copies import held_record, newest_record, value_seen
 from respkv.simulation.history import (
     ADDING,
@@ -448,11 +449,12 @@ def check_patience(world: World) -> Iterator[str]:
         if request.is_queued or request.replied == NEVER:
             continue
         may_wait = request.words[0] in WAITING or (request.words[0] == b"XREADGROUP" and b"BLOCK" in request.words)
-        if may_wait and not world.scenario.is_healthy:
-            continue  # Only a leader ends a wait, and a new one first collects the waits of all nodes.
         process = world.processes[request.node]
         # Commands of one transaction that use the same key wait for each other.
         allowed_s = patience_s(world) * (1 + len(request.transaction or ()))
+        if may_wait and not world.scenario.is_healthy:
+            # The wait is sent again after its first leader has failed, and the next one first collects all waits.
+            allowed_s += patience_s(world) + DISPUTE_MAX_S
         if "slow-disk" in world.scenario.faults and not WAITS_FOR_THE_DISK.isdisjoint(request.words[:2]):
             allowed_s += 2 * SAVE_S
         if request.words[0] == b"RESPKV" and request.words[1] in CHANGES_THE_RING:

@@ -20,8 +20,15 @@ from tests.support.harness import Connection, World, packed, split_replies
 class Queues:
     """The keys `high`, `middle` and `low`, which the nodes 0, 1 and 2 lead."""
 
-    def __init__(self, nodes_count: int = 3, *, seed: int = 0, delay_s: tuple[float, float] = (0.0002, 0.002)) -> None:
-        world = self.world = World(nodes_count, seed=seed, delay_s=delay_s)
+    def __init__(
+        self,
+        nodes_count: int = 3,
+        *,
+        seed: int = 0,
+        delay_s: tuple[float, float] = (0.0002, 0.002),
+        request_timeout: str = "1000",
+    ) -> None:
+        world = self.world = World(nodes_count, seed=seed, delay_s=delay_s, request_timeout=request_timeout)
         self.high, self.middle, self.low = self.keys = [
             next(key for key in ascii_lowercase if world.leader_of(key.encode()) == index) for index in range(3)
         ]
@@ -60,7 +67,8 @@ def elements(clients: list[Connection]) -> list[int]:
 @pytest.mark.slow_cases
 @pytest.mark.parametrize("delay_s", [0.1, 0.7])
 def test_the_oldest_client_gets_the_first_element_although_its_take_arrives_last(delay_s: float) -> None:
-    queues = Queues()
+    # With the default timeout, the longer delay would be a failed link.
+    queues = Queues(request_timeout="3000")
     workers = queues.workers(1, 2, 0)
     queues.producer.post(f"LPUSH {queues.high} 0 1 2 3", f"LLEN {queues.high}")
     assert queues.world.run_until(lambda: queues.offers_count() == 3)
@@ -112,7 +120,8 @@ def test_the_element_of_a_client_that_has_gone_is_not_skipped() -> None:
 
 @pytest.mark.slow
 def test_later_takes_keep_their_order_and_their_timeouts_behind_the_offer_of_a_silent_node() -> None:
-    queues = Queues()
+    # The silent node keeps its offer for half of this timeout.
+    queues = Queues(request_timeout="4000")
     _, *workers = queues.workers(1, 2, 0)
     (hasty,) = queues.workers(2, command=f"BRPOP {queues.high} {queues.low} 1")
     queues.producer.post(f"LPUSH {queues.high} 0 1 2 3")
@@ -265,7 +274,7 @@ def test_the_simulator_draws_takes_that_arrive_early(monkeypatch: pytest.MonkeyP
         return held[-1]
 
     monkeypatch.setattr(Offers, "holds", noting)
-    for seed in (2, 7, 6):
+    for seed in range(40):
         assert play(draw(seed, forced=["work queues"])).violations == []
         if any(held):
             return

@@ -89,7 +89,8 @@ def test_waiting_clients_are_served_in_order(seed: int) -> None:
 @pytest.mark.slow
 def test_a_new_leader_serves_nobody_before_the_slowest_node_has_given_up_the_old_one() -> None:
     """A node that was paused itself is more patient with the silent leader, so the oldest wait moves last."""
-    scene = Scene(nodes=5)
+    # Nodes of an earlier release have no verdicts, which would reach all of them at once.
+    scene = Scene(nodes=5, newest_format=7, first_format=7)
     key = scene.key_of(primary=0)
     successor = successor_of(scene, key)
     patient = next(index for index in range(1, 5) if index != successor)

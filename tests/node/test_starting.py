@@ -140,3 +140,5 @@ def test_the_check_of_reply_times_lets_consumers_wait_for_a_new_leader() -> None
     world.scenario = replace(world.scenario, faults=("slow-link",))
     (violation,) = check_patience(world)
     assert "BLOCK" not in violation
+    world.history.requests[:] = [replace(each, replied=each.replied + 12.0) for each in reader.history.requests]
+    assert len(list(check_patience(world))) == 2

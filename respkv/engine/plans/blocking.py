@@ -26,13 +26,13 @@ from respkv.engine.spec import Command
 from respkv.engine.table import find_with_subcommand
 from respkv.errors import ClientError, NoQuorumError, SyntaxProblemError
 from respkv.leader.blocked import WAIT_MAX_S
-from respkv.leader.internal_names import AGAIN, ELSEWHERE, FREED, MOVE, NOTHING, RELEASE
+from respkv.leader.internal_names import AGAIN, ELSEWHERE, FREED, MOVE, NOTHING, RELEASE, RESERVE
 from respkv.leader.offers import FROM_LEFT, FROM_RIGHT
 from respkv.leader.waits import Wait
 from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least, parse_double
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import null_array
-from respkv.transport.steps import Lead, Result, Step, Steps
+from respkv.transport.steps import Lead, Pause, Result, Step, Steps
 from respkv.versions.records import LIST, SORTED_SET, STREAM
 
 Commands = dict[bytes, list[bytes]]
@@ -43,6 +43,8 @@ ROUNDING_S: Final = 0.001
 LATE_TRIES_MAX: Final = 3
 """How often a wait is sent after its timeout, as long as no leader has answered. The keys may have had elements all the
 time."""
+OVERDUE_TIMEOUTS: Final = 2
+"""This many `request-timeout`s after the end of a wait, its reply is overdue. It may have been lost with a link."""
 LOST: Final = (TIMED_OUT, TOO_LATE, ELSEWHERE)
 """The replies after which a wait goes to another leader."""
 
@@ -162,11 +164,10 @@ class Blocked:
                         each.wait, milliseconds=milliseconds, is_renewed=is_renewed, has_lost_leader=reply in LOST
                     )
                     context.operations.lead(asked.words(), request.quorum, each.receive, request.resp, client=client)
-                yield answer
-                first, reply = answer.value
+                first, reply = yield from _first_reply(request, sent, answer, wait_s=milliseconds / 1000)
                 for each in sent:
-                    # A reply that was lost may have been a reservation.
-                    if each.wait is not first or (reply == TIMED_OUT and len(waits) > 1):
+                    # A reply that was lost may have been a reservation. A wait that is not retried must not stay.
+                    if each.wait is not first or (reply == TIMED_OUT and (len(waits) > 1 or is_exact)):
                         each.release()
                 # A silent leader may have taken an element. Taking another one would run the command twice.
                 is_unknown = is_exact and reply == TIMED_OUT and (first.kind != STREAM or first.needs_keys)
@@ -230,6 +231,31 @@ class _SentWait:
 
     def _release_again(self) -> None:
         release(self._request, _first_key(self.wait), self.wait.token)
+
+
+def _first_reply(
+    request: Request, sent: list[_SentWait], answer: Result[tuple[Wait, bytes]], *, wait_s: float
+) -> Generator[Step, Any, tuple[Wait, bytes]]:
+    """Return the first reply to some waits, with its wait.
+
+    If it is overdue, release the waits before giving up: a leader may still be collecting them, and would pop later.
+    """
+    turn, timeout_s = request.context.turn, request.context.coordinator.request_timeout_s
+    answer.timeout_s = wait_s + OVERDUE_TIMEOUTS * timeout_s
+    if (yield answer):
+        return answer.value
+    yield Lead([[RELEASE, _first_key(each.wait), each.wait.token] for each in sent])
+    if not answer.is_set:
+        # The reply to a wait follows that to its release.
+        yield Pause(turn.now + timeout_s / 10)
+    if not answer.is_set:
+        answer.set((sent[0].wait, TIMED_OUT))
+    wait, reply = answer.value
+    is_reserving = any(words[:1] in ([MOVE], [RESERVE]) for words in wait.commands.values())
+    # The release has ended the wait early, or has ended the reservation that it made.
+    if reply == AGAIN or (is_reserving and not reply.startswith(b"-")):
+        return wait, ELSEWHERE
+    return wait, reply
 
 
 def _first_key(wait: Wait) -> bytes:

@@ -444,6 +444,7 @@ class Topology:
             pass
         self._executor.use_routes(table)
         coordinator.use_routes(table)
+        self._waits.set_unresponsive(table.unresponsive | (table.unfit - table.usable))
         self._takeovers.use_routes(table, view, self._turn.now, far=cluster.far_members)
         # Only a new leader that takes over in order (see `handover`) passes releases on to this node.
         self._executor.reservations.shorten(
@@ -452,7 +453,6 @@ class Topology:
         )
 
     def _stop_waiting_for(self, node: NodeId) -> None:
-        """Fail the commands that were sent to an unresponsive peer, and free the keys that it has reserved."""
+        """Fail the commands and reads that were sent to an unresponsive peer."""
         self._operations.rpc.give_up_commands(node)
         self._coordinator.reads.on_peer_closed(node)
-        self._waits.end_reservations_of(node)

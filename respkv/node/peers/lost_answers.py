@@ -4,6 +4,7 @@ A request and its answer travel on different links. The caller is not told when 
 yet. So it would wait for the whole timeout, which for the repair of a large collection is more than twenty seconds.
 
 Rule: Forwarded commands are left out. They may have several answers, and a client waits only for `request-timeout`.
+Blocking commands wait longer. Their RPC counts once all of them have ended, so that none can pop afterwards.
 """
 
 from __future__ import annotations
@@ -39,6 +40,10 @@ class LostAnswers:
     def _answer(self, peer: NodeId, sequence: int, send: Callable[[bytes], None], reply: bytes) -> None:
         self._answered[peer].append(sequence)
         send(reply)
+
+    def remember(self, request: RpcRequest) -> None:
+        """Remember a request that has got its last answer."""
+        self._answered[request.source].append(request.sequence)
 
     def link_opened(self, peer: NodeId) -> None:
         if sequences := self._answered.pop(peer, None):
