@@ -195,7 +195,7 @@ class BlockedCommands:
         if job.words[0] in {INSIDE, BARRIER} or not (reserved or held_keys):
             return False
         if len(job.keys) == 1 and job.keys[0] not in held_keys and self._offers.are_shared(job.keys[0]):
-            if self._offers.is_push_behind(job.words):
+            if self._offers.is_push_behind(job.words) and self._waits.has(job.keys[0]):
                 return False
             if job.words[0] == WAIT:
                 wait, key = decode_wait(job.words[1]), job.keys[0]

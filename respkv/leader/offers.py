@@ -10,8 +10,9 @@ Rule 2: A list has no more offers than elements.
 Rule 3: Takes run in the order of the offers, so the oldest client gets the first element. An earlier offer can stay
 open for longer than a request may take. So a waiting take ends with AGAIN after `REPEAT_S`, keeps its offer, and is
 retried.
-Rule 4: A push at the other end runs during the reservation, and the length in its reply excludes the offered elements.
-New waits can begin during the reservation too. Any other command is held, and so is each command behind a held one.
+Rule 4: A push at the other end runs during the reservation if further clients wait for the list. The length in its
+reply excludes the offered elements, which those clients get if an offer is declined. New waits can begin during the
+reservation too. Any other command is held, and so is each command behind a held one.
 Rule 5: An offer may be declined. So a non-blocking probe (see `engine.plans.probes`) treats a list whose elements are
 all offered as empty only if older clients wait there. Otherwise its client might pop from a later key while this list
 has an element.

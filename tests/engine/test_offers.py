@@ -78,14 +78,24 @@ def test_the_oldest_client_gets_the_first_element_although_its_take_arrives_last
     queues.assert_at_rest()
 
 
-def test_pushes_at_the_other_end_run_during_offers_and_do_not_count_them() -> None:
+def test_pushes_at_the_other_end_run_during_offers_while_further_clients_wait() -> None:
     queues = Queues()
     workers = queues.workers(1, 1, 1)
     queues.world.slow_s[1, 0] = 0.2
     began = queues.world.now
-    assert queues.producer.ask(*[f"LPUSH {queues.high} {number}" for number in range(5)]) == b":1\r\n" * 4 + b":2\r\n"
+    assert queues.producer.ask(*[f"LPUSH {queues.high} {number}" for number in range(3)]) == b":1\r\n" * 3
     assert queues.world.now - began < 0.1
+    assert queues.producer.ask(f"LPUSH {queues.high} 3") == b":1\r\n"
     assert elements(workers) == [0, 1, 2]
+
+
+def test_a_push_counts_an_element_whose_offer_is_declined() -> None:
+    queues = Queues()
+    workers = queues.workers(1)
+    queues.world.slow_s[1, 0] = queues.world.slow_s[1, 2] = 0.2
+    assert queues.producer.ask(f"LPUSH {queues.high} 0") == b":1\r\n"
+    assert queues.producer.ask(f"LPUSH {queues.low} 1", f"LPUSH {queues.low} 2") == b":1\r\n:2\r\n"
+    assert elements(workers) == [0]
 
 
 @pytest.mark.parametrize("push", ["RPUSH %s 1", "LINSERT %s AFTER 0 1"])
