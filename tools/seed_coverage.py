@@ -26,7 +26,7 @@ WITH_SHARDS: Final = (
     {Feature.INDEXES, Feature.DOCUMENTS, Feature.FILTERS, Feature.BACKUPS},
     {Feature.REGIONS, Feature.TOGETHER, Feature.LINEARIZABLE, Feature.EVICTION},
     {Feature.KIND_CHANGE, Feature.SPREAD},
-    {Feature.MEMBERS, Feature.FACTOR},
+    {Feature.MEMBERS, Feature.FACTOR, Feature.GRAY},
     {Feature.ABSENCE, Feature.COPIES, Feature.EDITS},
 )
 """All features but shards, in sets that a few seeds can play."""

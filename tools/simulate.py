@@ -8,6 +8,7 @@ python tools/simulate.py --seeds 1:200 --regions          # short seeds with two
 python tools/simulate.py --seeds 1:200 --mixed            # seeds that draw all features, and how often pairs met
 python tools/simulate.py --seeds 1:200 --mixed --paged    # seeds of any kind, with mostly large collections
 python tools/simulate.py --seeds 1:200 --operator         # seeds in which an operator changes files and nodes
+python tools/simulate.py --seeds 1:200 --gray             # seeds with one gray failure, and checks while it lasts
 python tools/simulate.py --coverage                       # check that all features, faults and their pairs happen
 python tools/simulate.py --planted                        # check that planted bugs are found
 python tools/simulate.py --planted --regions              # show how soon seeds find those that concern regions
@@ -37,6 +38,7 @@ if "--planted" not in sys.argv:
     load_compiled()
 
 from respkv.simulation.features import PAIRS, Encounter, Feature, Pair
+from respkv.simulation.gray_scenario import PROMISES, draw_gray
 from respkv.simulation.linearizable_scenario import draw_linearizable
 from respkv.simulation.mixed_scenario import draw_mixed
 from respkv.simulation.operator_scenario import draw_operator
@@ -51,6 +53,7 @@ if "--planted" in sys.argv:
     # The only import of tests outside that folder. It needs pytest, which seeds do not.
     from tests.simulation.bug import BUGS
     from tests.simulation.planted import (
+        GRAY_BUGS,
         MIXED_BUGS,
         REGION_BUGS,
         SCENES,
@@ -85,6 +88,8 @@ def play_seed(seed: int, options: argparse.Namespace, *, keep_trace: bool = Fals
         scenario = draw_linearizable(seed, nodes=options.nodes, has_shards=Feature.SHARDS in options.forced)
     elif options.regions:
         scenario = draw_regions(seed)
+    elif options.gray:
+        scenario = draw_gray(seed, nodes=options.nodes, fault=options.forced[-1] if options.forced else "")
     elif options.operator:
         scenario = draw_operator(seed)
     elif options.mixed:
@@ -181,6 +186,8 @@ def run_planted(options: argparse.Namespace) -> int:
     with ProcessPoolExecutor(options.processes) as pool:
         hunter = hunt_in_regions if options.regions else hunt_in_mixed if options.mixed else hunt
         bugs = options.planted or (REGION_BUGS if options.regions else MIXED_BUGS if options.mixed else list(BUGS))
+        if options.gray:
+            hunter, bugs = hunt_in_gray, options.planted or GRAY_BUGS
         names = {pool.submit(hunter, name): name for name in bugs}
         for hunted in as_completed(names):
             finder, seconds, violation = hunted.result()
@@ -210,6 +217,12 @@ def hunt_in_regions(name: str) -> tuple[str, float, str]:
     return found if found[0] else hunt(name)
 
 
+def hunt_in_gray(name: str) -> tuple[str, float, str]:
+    """Play seeds with a gray failure until one finds a planted bug. If none does, play its scene."""
+    found = hunt_with_seeds(name, map(draw_gray, itertools.count(1)))
+    return found if found[0] else hunt(name)
+
+
 def hunt_in_mixed(name: str) -> tuple[str, float, str]:
     """Play mixed seeds until one finds a planted bug. If none does, play its scene, if it has one."""
     found = hunt_with_seeds(name, mixed_seeds_for(name))
@@ -228,6 +241,15 @@ def hunt_with_seeds(name: str, scenarios: Iterable[Scenario]) -> tuple[str, floa
 
 def main(arguments: list[str]) -> int:
     """Parse the arguments and play."""
+    options = parse(arguments)
+    if options.planted is not None:
+        return run_planted(options)
+    if options.coverage:
+        return run_coverage(options)
+    return run_seeds(options) if options.seed is None else run_one(options)
+
+
+def build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description="Play seeds of the simulator.", allow_abbrev=False)
     parser.add_argument(
         "--seeds", type=seed_range, default=range(1, 41), metavar="A:B", help="play seeds A to B - 1 (default: 1:41)"
@@ -240,6 +262,7 @@ def main(arguments: list[str]) -> int:
     kinds.add_argument("--linearizable", action="store_true", help="play short seeds with a linearizable database")
     kinds.add_argument("--regions", action="store_true", help="play short seeds with two or three regions")
     kinds.add_argument("--mixed", action="store_true", help="play seeds that draw each feature independently")
+    kinds.add_argument("--gray", action="store_true", help="play short seeds with one gray failure of one node")
     kinds.add_argument("--operator", action="store_true", help="play an operator's right and wrong actions on files")
     parser.add_argument(
         "--with",
@@ -247,7 +270,8 @@ def main(arguments: list[str]) -> int:
         action="append",
         default=[],
         metavar="FEATURE",
-        help=f"add a feature to every seed: {', '.join(RARE)}. With --mixed: {', '.join(Feature)}",
+        help=f"add a feature to every seed: {', '.join(RARE)}. With --mixed: {', '.join(Feature)}. "
+        f"With --gray, its fault: {', '.join(PROMISES)}",
     )
     parser.add_argument(
         "--processes", type=int, default=2, metavar="N", help="play this many seeds at the same time (default: 2)"
@@ -264,6 +288,11 @@ def main(arguments: list[str]) -> int:
     parser.add_argument(
         "-v", "--verbose", action="store_true", help="print every seed, and with --seed its last events"
     )
+    return parser
+
+
+def parse(arguments: list[str]) -> argparse.Namespace:
+    parser = build_parser()
     options = parser.parse_args(arguments)
     if (options.regions or options.mixed) and options.nodes:
         parser.error("--nodes cannot be used with --regions or --mixed: the seed decides the size of each region")
@@ -271,16 +300,15 @@ def main(arguments: list[str]) -> int:
         parser.error("--nodes, --with and --paged cannot be used with --operator: these seeds have no load")
     if options.forced and options.regions:
         parser.error("--with cannot be used with --regions")
+    if options.gray and (options.paged or (options.nodes or 3) < 3):
+        parser.error("--gray needs three nodes or more, and cannot be used with --paged")
     known = list(Feature if options.mixed else [Feature.SHARDS] if options.linearizable else RARE)
+    known = list(PROMISES) if options.gray else known
     if unknown := [name for name in options.forced if name not in known]:
         parser.error(f"these seeds have no feature {unknown[0]!r}. Choose from: {', '.join(known)}")
-    if options.planted is not None:
-        if unknown := [name for name in options.planted if name not in BUGS]:
-            parser.error(f"there is no planted bug {unknown[0]!r}")
-        return run_planted(options)
-    if options.coverage:
-        return run_coverage(options)
-    return run_seeds(options) if options.seed is None else run_one(options)
+    if unknown := [name for name in options.planted or () if name not in BUGS]:
+        parser.error(f"there is no planted bug {unknown[0]!r}")
+    return options
 
 
 if __name__ == "__main__":

@@ -31,6 +31,12 @@ Regions:
 `region_promises`  when other regions must have a write, and the check that a healthy region serves alone
 `canaries`         keys that are written once, and checks of their copies, of WAIT, of the lag and of blocked clients
 
+Gray failures:
+
+`gray_scenario`  what a seed means with `--gray`, and what is promised during each fault
+`gray_probes`    clients that record for how long their keys are not served
+`gray_run`       the course of such a seed, and its checks
+
 Mixed seeds:
 
 `features`        the features that they draw, and which pairs of them have met in a run

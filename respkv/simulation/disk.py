@@ -97,8 +97,9 @@ class Disk:
         self.is_survey: Callable[[int, int, int], bool] = lambda partition, first_hash, limit: False
         """Returns whether a scan is one of the survey."""
         self.slowness = 1.0
-        self.syncs_stalled_until = 0.0
-        """No sync of the log that begins before this time ends before it."""
+        self.stalls_syncs = False
+        """Whether a sync of the log waits for `resume_syncs`."""
+        self._stalled_sync: tuple[int, int, int] | None = None
         self.refusal_ratio = REFUSAL_RATIO
         self.stall_ratio = scenario.paging.stall_ratio if scenario.paging else 0.0
         self.stall_s = STALL_S
@@ -272,8 +273,15 @@ class Disk:
         """Sync what the log holds now. Turns that end during a sync wait for the next one."""
         self._is_syncing = True
         turn, self._sync_wanted = self._sync_wanted, 0
-        stall_s = max(self.syncs_stalled_until - self._schedule.now, 0.0)
-        self._after(stall_s + self._rng.uniform(*self.sync_s) * self.slowness, self._synced, turn, self.end)
+        if self.stalls_syncs:
+            self._stalled_sync = self._incarnation, turn, self.end
+        else:
+            self._later(self.sync_s, self._synced, turn, self.end)
+
+    def resume_syncs(self) -> None:
+        stalled, self._stalled_sync, self.stalls_syncs = self._stalled_sync, None, False
+        if stalled is not None and stalled[0] == self._incarnation:
+            self._later(self.sync_s, self._synced, *stalled[1:])
 
     def _synced(self, turn: int, position: int) -> None:
         self.synced = max(self.synced, position)

@@ -6,6 +6,8 @@ import functools
 import random
 from collections.abc import Callable
 
+from respkv.simulation.features import Feature
+from respkv.simulation.gray_faults import GrayFault
 from respkv.simulation.network import Pairs
 from respkv.simulation.process import Process
 from respkv.simulation.scenario import JUMP_MS
@@ -17,6 +19,12 @@ PAUSES = 9
 LEADER_RATIO = 0.6
 """How often a fault of one process is aimed at the leader of the linearizable database."""
 FREE_BYTES = 1 << 40
+GRAY_S = (1.0, 8.0)
+GRAY_OF_A_NODE = ("pauses", "flapping", "crawling", "stuttering", "long-turn", "mute-turn", "stalled-sync")
+GRAY_OF_LINKS = (
+    *("dead-link-in", "dead-link-out", "blocked-link-in", "blocked-link-out", "refused-link", "dropping-port"),
+    *("refusing-port", "no-dialling", "packet-loss", "packet-loss"),
+)
 
 
 class Faults:
@@ -200,6 +208,23 @@ class Faults:
         schedule.after(
             seconds + rng.choice((0.02, 0.2, 1.0)) * rng.uniform(0.5, 1.5), self._flap_until, process, incarnation, end
         )
+
+    def gray(self) -> None:
+        """One of the gray failures. It often lasts long enough for a verdict, even where other faults are short."""
+        world, rng = self._world, self._rng
+        for victim in self._victims():
+            others = [process for process in world.processes if process is not victim]
+            ratio = world.scenario.fault_length_ratio
+            seconds = max(rng.uniform(*GRAY_S) * ratio, rng.uniform(0.3, 1.5))
+            fault = GrayFault(world, rng, victim=victim, peer=rng.choice(others or [victim]), seconds=seconds)
+            fault.begin(rng.choice(GRAY_OF_A_NODE + GRAY_OF_LINKS * bool(others)))
+            for tenths in range(0, int(10 * seconds), 5):
+                world.schedule.after(tenths / 10, self._note_gray)
+            self._heal_after(seconds / ratio, fault.heal)
+
+    def _note_gray(self) -> None:
+        if not self._is_over:
+            self._world.effects.note(Feature.GRAY, self._world.schedule.now)
 
     def clock(self) -> None:
         """A wall clock jumps."""

@@ -40,6 +40,7 @@ class Feature(enum.StrEnum):
     BACKUPS = "backups"  # A backup that succeeds begins, or a moment passes that is restored later.
     MEMBERS = "change of members"  # Partitions move to a node that joins, or from one that leaves or is replaced.
     FACTOR = "change of N"  # Partitions gain or lose copies after CONFIG SET replication-factor.
+    GRAY = "gray failures"  # A node hangs, flaps or loses packets, or one of its connections is dead.
     SHARDS = "shards"  # A client gets a reply from a database 0 with shards.
 
 

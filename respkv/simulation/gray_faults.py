@@ -96,14 +96,20 @@ class GrayFault:
         self._healings.append(victim.go_on)
 
     def long_turn(self) -> None:
-        self._victim.work(self._seconds, sends_busy=True)
+        self._work(sends_busy=True)
 
     def mute_turn(self) -> None:
         """A long turn without heartbeats, as inside one call of a library."""
-        self._victim.work(self._seconds, sends_busy=False)
+        self._work(sends_busy=False)
+
+    def _work(self, *, sends_busy: bool) -> None:
+        self._victim.work(self._seconds, sends_busy=sends_busy)
+        self._healings.append(self._victim.end_work)
 
     def stalled_sync(self) -> None:
-        self._victim.disk.syncs_stalled_until = self._world.schedule.now + self._seconds
+        disk = self._victim.disk
+        disk.stalls_syncs = True
+        self._healings.append(disk.resume_syncs)
 
     # --- Connections.
 

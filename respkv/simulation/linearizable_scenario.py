@@ -13,6 +13,7 @@ from respkv.simulation.seeds import (
     draw,
     draw_cached_ratio,
     sometimes_with_backups,
+    sometimes_with_gray_faults,
     with_surveys,
 )
 from respkv.simulation.sharded_scenario import linearizable_with_shards
@@ -28,7 +29,7 @@ EXTREMES = ("one", "quorum", "all")
 
 def draw_linearizable(seed: int, *, nodes: int | None = None, has_shards: bool = False) -> Scenario:
     """`has_shards` gives the seed shards even if it has not drawn them. An ordinary seed never has any."""
-    scenario = with_paging(_draw(seed, nodes=nodes))
+    scenario = with_paging(sometimes_with_gray_faults(_draw(seed, nodes=nodes)))
     is_sharded = has_shards or random.Random(f"shards {seed}").random() < SHARDS_RATIO
     return (
         linearizable_with_shards(scenario, adds_node=nodes is None) if is_sharded and not scenario.clients else scenario

@@ -13,7 +13,7 @@ from respkv.simulation.features import Feature
 from respkv.simulation.paging_scenario import with_paging
 from respkv.simulation.region_scenario import KINDS, NAMES, WIDE
 from respkv.simulation.scenario import BUSY_TURN_S, STOCKED, TURN_S, Scenario
-from respkv.simulation.seeds import QUORUMS, draw_cached_ratio, with_backups, with_surveys
+from respkv.simulation.seeds import QUORUMS, draw_cached_ratio, with_backups, with_gray_faults, with_surveys
 from respkv.simulation.sharded_scenario import mixed_with_shards
 
 RATIOS: Final = {
@@ -27,6 +27,7 @@ RATIOS: Final = {
     Feature.BACKUPS: 0.25,
     Feature.MEMBERS: 0.18,
     Feature.FACTOR: 0.12,
+    Feature.GRAY: 0.25,
     Feature.SHARDS: 0.25,
 }
 """How often each feature is drawn. A long absence makes a seed twice as expensive, and so does a change of members."""
@@ -103,6 +104,8 @@ def draw_without_stock(seed: int, *, forced: Collection[Feature] = (), without: 
     scenario = _with_faults(scenario, rng)
     if Feature.INDEXES in features:
         scenario = _with_indexes(scenario, random.Random(f"mixed indexes {seed}"))
+    if Feature.GRAY in features:
+        scenario = with_gray_faults(scenario)
     if not features.isdisjoint(RING_CHANGES):
         # The longer load has as many packets and faults as the short one, so it costs little more.
         load_s = max(scenario.load_s, MOVING_LOAD_S)

@@ -352,6 +352,12 @@ class Process(Machine):
         if sends_busy:
             self._send_busy_for(seconds)
 
+    def end_work(self) -> None:
+        """End a long turn early."""
+        self.busy_until = min(self.busy_until, self._schedule.now)
+        if self.node is not None:
+            self._request_turn(self._schedule.now)
+
     def go_on(self) -> None:
         now = self._schedule.now
         self.stopped_until = min(self.stopped_until, now)
@@ -466,7 +472,7 @@ class Process(Machine):
 
     def _send_busy(self, incarnation: int) -> None:
         """Do what `server.heartbeats` does."""
-        if self.is_running(incarnation) and self.stopped_until <= self._schedule.now:
+        if self.is_running(incarnation) and self.stopped_until <= self._schedule.now <= self.busy_until:
             for peer in list(self.links):
                 self._send(peer, BUSY, control=True)
 

@@ -10,7 +10,14 @@ from dataclasses import replace
 
 from respkv.simulation.paging_scenario import with_paging
 from respkv.simulation.scenario import BUSY_TURN_S, SIBLINGS_PREFIXES, STOCKED, TURN_S, Scenario
-from respkv.simulation.seeds import HALF_AN_HOUR_MS, QUORUMS, draw_cached_ratio, sometimes_with_backups, with_surveys
+from respkv.simulation.seeds import (
+    HALF_AN_HOUR_MS,
+    QUORUMS,
+    draw_cached_ratio,
+    sometimes_with_backups,
+    sometimes_with_gray_faults,
+    with_surveys,
+)
 from respkv.simulation.workload import COLLECTION_KINDS, REMOVABLE, STRINGS_OF_ELEMENTS
 
 NAMES = ("eu", "us", "asia")
@@ -85,6 +92,7 @@ def draw_regions(seed: int) -> Scenario:
     if scenario.reaps and set(scenario.kinds).isdisjoint(REMOVABLE):
         scenario = replace(scenario, kinds=(*scenario.kinds[1:], rng.choice(list(REMOVABLE))))
     scenario = _with_stock(with_surveys(sometimes_with_backups(scenario)), random.Random(f"region stock {seed}"))
+    scenario = sometimes_with_gray_faults(scenario)
     return with_paging(replace(scenario, think_s=scenario.load_s * scenario.clients / PACKETS))
 
 

@@ -190,6 +190,10 @@ class Scenario:
     restores: int = 0
     """How many moments of each load are restored from an archive afterwards."""
 
+    gray: str = ""
+    """The one fault of a seed with `--gray`, which has its own load (see `gray_run`)."""
+    has_earlier_release: bool = False
+    """Whether one healthy node of such a seed acts like an earlier release."""
     actions: tuple[tuple[str, int], ...] = ()
     """What an operator does in place of a load, each with the seed of its details (see `operator_run`)."""
 
@@ -428,6 +432,7 @@ class Scenario:
                 "forgets",
                 "fields",
                 "groups",
+                "has_earlier_release",
                 "moves",
                 "operates",
                 "paging",
@@ -461,6 +466,6 @@ class Scenario:
         if self.first_format != formats.NEWEST:
             features.append(f"format={self.first_format}")
         directives = [f"{name}={text}" for name, text in self.directives.items()]
-        faults = "+".join(self.random_faults) or ("no other faults" if self.faults else "healthy")
+        faults = "+".join(dict.fromkeys(self.random_faults)) or ("no other faults" if self.faults else "healthy")
         faults = f"{len(self.actions)} actions" if self.actions else faults
         return f"{self.nodes} nodes, {faults}, skew={self.skew_ms:.0f}ms {' '.join(features + directives)}"

@@ -26,6 +26,7 @@ RULES = ((2, 2), (1, 3), (2, 3), (3, 2), (3, 3))
 AWAY_FAULTS = ("clock", "cut", "reset", "slow-disk", "slow-link", "stop", "term")
 HALF_AN_HOUR_MS = 1_800_000
 BACKUPS_RATIO = 1 / 6
+GRAY_RATIO = 0.3
 MAJORITIES = {"replication-factor": "3", "read-quorum": "quorum", "write-quorum": "quorum"}
 
 
@@ -352,6 +353,16 @@ def with_backups(scenario: Scenario, rng: random.Random) -> Scenario:
 def sometimes_with_backups(scenario: Scenario) -> Scenario:
     rng = random.Random(f"backups {scenario.seed}")
     return with_backups(scenario, rng) if rng.random() < BACKUPS_RATIO else scenario
+
+
+def with_gray_faults(scenario: Scenario) -> Scenario:
+    """Make about half of the faults gray ones."""
+    return replace(scenario, faults=(*scenario.faults, *["gray"] * max(len(scenario.random_faults), 1)))
+
+
+def sometimes_with_gray_faults(scenario: Scenario) -> Scenario:
+    is_drawn = random.Random(f"gray faults {scenario.seed}").random() < GRAY_RATIO
+    return with_gray_faults(scenario) if is_drawn and scenario.faults else scenario
 
 
 def _with_second_database(scenario: Scenario) -> Scenario:

@@ -20,6 +20,7 @@ from respkv.simulation.encounters import Encounters
 from respkv.simulation.faults import Faults
 from respkv.simulation.features import Encounter, Pair
 from respkv.simulation.forgetting import Forgetting
+from respkv.simulation.gray_run import GrayRun
 from respkv.simulation.linearizable_load import LinearizableLoad
 from respkv.simulation.operator_run import OperatorRun
 from respkv.simulation.scenario import Scenario
@@ -96,11 +97,13 @@ def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
 
 def _judge(scenario: Scenario, *, keep_trace: bool) -> Verdict:
     world = World(scenario, keep_trace=keep_trace)
-    load = None if scenario.linearizable is None else LinearizableLoad(world, scenario.linearizable)
+    load = None if scenario.linearizable is None or scenario.gray else LinearizableLoad(world, scenario.linearizable)
     backups, encounters = Backups(world), Encounters(world)
     try:
         if scenario.actions:
             found = list(OperatorRun(world).play())
+        elif scenario.gray:
+            found = list(GrayRun(world).play())
         elif scenario.regions or scenario.features:
             found = _play_short(world, load, backups, encounters)
         elif scenario.clients or load is None:

@@ -28,7 +28,7 @@ from respkv.simulation.sharded_scenario import mixed_with_shards
 from respkv.simulation.verdict import Verdict, play
 from tests.backup import test_backups_with_faults as test_moments
 from tests.cluster import test_clock_jumps as wrong_clocks
-from tests.cluster import test_forgotten_nodes, test_restores, test_ring_paxos
+from tests.cluster import test_failover, test_forgotten_nodes, test_restores, test_ring_paxos
 from tests.commands import test_listings_of_differing_replicas as test_listings
 from tests.coordinator import test_partial_commands as test_refusals
 from tests.datatypes import test_documents, test_packed_hashes
@@ -75,6 +75,7 @@ from tests.simulation.bugs import (
     far_repair,
     field_expiry,
     filters,
+    gray,
     handovers,
     moments,
     quorums,
@@ -108,6 +109,7 @@ FILES = (
     far_repair,
     field_expiry,
     filters,
+    gray,
     handovers,
     moments,
     quorums,
@@ -128,6 +130,7 @@ FILES = (
 """Importing them fills `BUGS`."""
 REGION_FILES = (far_repair, relays, two_leaders)
 REGION_BUGS = [name for name, bug in BUGS.items() if getmodule(bug.patches) in REGION_FILES]
+GRAY_BUGS = [name for name, bug in BUGS.items() if getmodule(bug.patches) is gray]
 MIXED_BUGS = [name for name, bug in BUGS.items() if bug.features]
 
 
@@ -366,6 +369,23 @@ SCENES: dict[str, Callable[[], None]] = {
     "marked node in a cut": test_moments.test_a_node_that_was_away_for_too_long_brings_no_deleted_key_into_a_restore,
     "cut of one region": test_moments.test_a_restore_has_the_writes_of_both_sides_of_a_cut,
     "start ignores notes": test_moments.test_a_write_after_a_restart_with_a_slow_clock_is_in_no_earlier_moment,
+    # Gray failures.
+    "any frame proves health": partial(test_failover.test_healthy_nodes_serve_during_a_fault, "blocked-link-in"),
+    "dead connection is kept": test_failover.test_a_dead_connection_is_dialled_again,
+    "slowness is no complaint": partial(test_failover.test_healthy_nodes_serve_during_a_fault, "crawling"),
+    "one complaint convicts": test_failover.test_one_complaint_moves_nothing,
+    "broken link convicts nobody": partial(test_failover.test_healthy_nodes_serve_during_a_fault, "split-pair"),
+    "cut-off node accuses": test_failover.test_the_complaints_of_a_node_that_is_cut_off_do_not_count,
+    "unresponsive leader is awaited": partial(test_failover.test_healthy_nodes_serve_during_a_fault, "hang"),
+    "unfit leader is not fenced": test_failover.test_a_former_leader_does_not_give_the_result_of_the_new_one,
+    "verdict waits for the next round": (
+        test_failover.test_a_node_tells_all_peers_of_a_verdict_in_the_turn_in_which_it_learns_of_it
+    ),
+    "closed link is a takeover": test_failover.test_a_closed_link_does_not_make_a_second_leader,
+    "no probation": test_failover.test_a_relapse_doubles_the_probation,
+    "probation ends without a handover": test_failover.test_a_node_takes_its_keys_back_in_order_after_its_probation,
+    "BUSY is ignored": partial(test_failover.test_healthy_nodes_serve_during_a_fault, "long-turn"),
+    "verdicts beside an earlier release": test_failover.test_no_verdict_counts_beside_an_earlier_release,
     # The survey of the tables.
     "unread partition counted as empty": partial(survey.test_a_count_fails_until_the_survey_has_ended, "DBSIZE", 1),
     "unread partition has no size": survey.test_info_and_gossip_show_the_keys_of_unread_partitions,
@@ -451,12 +471,12 @@ def adapt(scenario: Scenario, bug: Bug) -> Scenario:
     # Indexes and the stock change the faults of a seed. Like backups, shards and changes of the ring they take time,
     # and few bugs need them.
     if scenario.features:
-        unneeded = {Feature.INDEXES, Feature.SHARDS, *RING_CHANGES} - bug.features
+        unneeded = {Feature.INDEXES, Feature.SHARDS, Feature.GRAY, *RING_CHANGES} - bug.features
         scenario = replace(mixed_with_shards(draw_without_stock(scenario.seed, without=unneeded)), **bug.changes)
     scenario = scenario.without_backups()
     if getmodule(bug.patches) is sections:
         return mostly_collections(scenario)
-    if scenario.regions or scenario.features:
+    if scenario.regions or scenario.features or scenario.gray:
         return scenario
     if bug.rare:
         scenario = RARE[bug.rare][1](scenario, random.Random(scenario.seed))

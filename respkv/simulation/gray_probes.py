@@ -1,0 +1,120 @@
+"""Clients that ask one node for the same keys again and again, and record for how long it fails to serve them."""
+
+from __future__ import annotations
+
+import itertools
+import math
+import random
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from respkv.simulation.clients import Connection
+from respkv.simulation.history import Outcome, Request
+from respkv.simulation.process import Process
+from respkv.simulation.programs import Packet
+from respkv.simulation.world import World
+
+THINK_S: Final = (0.3, 1.2)
+RETRY_S: Final = 0.03
+HURRIED_PACKETS: Final = 2
+UNIQUE: Final = frozenset((b"INCR", b"LPOP"))
+"""The commands that must never give the same reply twice for one key."""
+
+
+class Probe:
+    """Sends one packet at a time. It pauses after a success, and soon tries again after a failure."""
+
+    def __init__(
+        self, world: World, process: Process, rng: random.Random, *, database: int, packet: Callable[[], Packet]
+    ) -> None:
+        self._world = world
+        self.process = process
+        self._rng = rng
+        self._database = database
+        self._packet = packet
+        self._connection: Connection | None = None
+        self._answered: list[Request] = []
+        self._due = math.inf
+        self._hurried_count = 0
+        self._first_unserved: Request | None = None
+        self._longest: tuple[float, Request | None] = (0.0, None)
+
+    def hurry(self) -> None:
+        """Send the next packets without a pause. Seeds stay cheap because clients are only quick when it matters."""
+        self._hurried_count = HURRIED_PACKETS
+        self._send_after(0.0)
+
+    def _send_after(self, seconds: float) -> None:
+        self._due = self._world.schedule.now + seconds
+        self._world.schedule.at(self._due, self._send, self._due)
+
+    def _send(self, due: float) -> None:
+        world, connection = self._world, self._connection
+        if due != self._due or (connection is not None and connection.is_alive and connection.waiting):
+            return
+        if self.process.node is None:
+            self._send_after(THINK_S[0])
+            return
+        if connection is None or not connection.is_alive:
+            connection = self._connection = Connection(world, self.process, world.history, self._rng)
+            connection.on_replies, connection.on_closed = self._on_replies, self.hurry
+            connection.has_databases = True
+            connection.send([[b"SELECT", b"%d" % self._database]])
+        self._answered = []
+        connection.send(self._packet())
+        self._first_unserved = self._first_unserved or connection.waiting[-1]
+
+    def _on_replies(self, answered: list[Request]) -> None:
+        assert self._connection is not None
+        self._answered += answered
+        if self._connection.waiting:
+            return
+        if any(request.outcome is not Outcome.DONE for request in self._answered):
+            self._send_after(RETRY_S)
+            return
+        self._longest, self._first_unserved = self.longest_pause(), None
+        self._hurried_count -= 1
+        self._send_after(0.0 if self._hurried_count > 0 else self._rng.uniform(*THINK_S))
+
+    def longest_pause(self) -> tuple[float, Request | None]:
+        """Return the longest time from a request to the next packet that succeeded, and that request."""
+        first = self._first_unserved
+        pause_s = 0.0 if first is None else self._world.schedule.now - first.invoked
+        return (pause_s, first) if pause_s > self._longest[0] else self._longest
+
+
+class Packets:
+    """What probes send. Each tag stands for a counter, a queue, a string and a lock with the same replicas."""
+
+    def __init__(self, tags: list[bytes], rng: random.Random) -> None:
+        self._tags = tags
+        self._rng = rng
+        self._numbers = itertools.count()
+
+    def first(self) -> Packet:
+        """Fill the queues, so that two leaders would pop the same element, and take the locks."""
+        queues = [[b"RPUSH", tag + b"queue", *[b"%d" % next(self._numbers) for _ in range(60)]] for tag in self._tags]
+        return queues + self.locks()
+
+    def locks(self) -> Packet:
+        return [[b"SET", tag + b"lock", b"held", b"NX", b"EX", b"600"] for tag in self._tags]
+
+    def led(self) -> Packet:
+        """Return a command for each tag that only its leader can run."""
+        if self._rng.random() < 0.3:
+            return [[b"LPOP", tag + b"queue"] for tag in self._tags]
+        return [[b"INCR", tag + b"counter"] for tag in self._tags]
+
+    def plain(self) -> Packet:
+        key = self._tags[0] + b"string"
+        return [[b"SET", key, b"%d" % next(self._numbers)] if self._rng.random() < 0.5 else [b"GET", key]]
+
+
+def repeated_results(requests: list[Request]) -> Iterator[str]:
+    """Yield the results of INCR and the popped elements that two requests have got."""
+    seen: dict[tuple[bytes, bytes, object], Request] = {}
+    for request in requests:
+        if request.words[0] in UNIQUE and request.outcome is Outcome.DONE and request.reply is not None:
+            first = seen.setdefault((request.prefix, request.words[1], request.reply), request)
+            if first is not request:
+                yield f"a result was given twice: {first}, and {request}"
