@@ -61,6 +61,7 @@ PROMISES: Final = {
     "packet-loss": Promise(seconds=SLOW_FAILOVER_S, suspects=None),
     "clock-ahead": _OF_A_CLOCK,
     "clock-behind": _OF_A_CLOCK,
+    "all-clocks": replace(_HARMLESS, seconds=_OF_A_CLOCK.seconds),
     "split-regions": replace(_HARMLESS, seconds=4.0, pause_s=math.inf),
 }
 """By the name of the fault in `GrayFault`."""
