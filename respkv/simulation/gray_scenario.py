@@ -61,7 +61,8 @@ PROMISES: Final = {
     "packet-loss": Promise(seconds=SLOW_FAILOVER_S, suspects=None),
     "clock-ahead": _OF_A_CLOCK,
     "clock-behind": _OF_A_CLOCK,
-    "all-clocks": replace(_HARMLESS, seconds=_OF_A_CLOCK.seconds),
+    # Nodes move their times in different rounds. After a jump of days, the last one closes its links.
+    "all-clocks": replace(_HARMLESS, seconds=_OF_A_CLOCK.seconds, suspects=None),
     "split-regions": replace(_HARMLESS, seconds=4.0, pause_s=math.inf),
 }
 """By the name of the fault in `GrayFault`."""

@@ -514,7 +514,8 @@ class Process(Machine):
 
     def _on_event(self, level: str, text: str) -> None:
         self._note(f"{level}: {text}")
-        if level == "warning" and text.startswith(("internal error", "closing the link")):
+        is_expected = self._scenario.gray == "all-clocks" and "its clock was far ahead" in text
+        if level == "warning" and text.startswith(("internal error", "closing the link")) and not is_expected:
             self._report(text)
         elif text.startswith("the ring is now") and "the cluster uses format" in text:
             self.switched_at = self._schedule.now
