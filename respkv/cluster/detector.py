@@ -62,8 +62,8 @@ SLACK_MAX_S = 3.0
 health of Lifeguard)."""
 SLACK_HALF_LIFE_S = 5.0
 BUSY: Final = "is busy with a long command, or waits for its disk"
-BUSY_INTERVAL_S: Final = 0.2
-"""How often a node that is in one long turn tells its peers that it is alive."""
+BUSY_INTERVAL_S: Final = 0.1
+"""How often a node that is in one long turn tells its peers that it is alive. That is sooner than a stall counts."""
 BUSY_MAX_S: Final = 60.0
 """After so long in one turn, a peer counts as silent. Otherwise one command could block all its keys for hours."""
 PATIENCE_MIN = 2.5
@@ -71,16 +71,17 @@ PATIENCE_MIN = 2.5
 PHI_DEFAULT = 8
 """A higher `phi-threshold` extends the patience in proportion."""
 # In units of the patience:
-WAIT_LONG, WAITS_WINDOW = 0.3, 6.0
-"""A wait for an answer is long after `WAIT_LONG`. The share of rounds with a long wait is averaged over the window."""
-SLOW_SHARE, OUTLIER_RATIO = 0.25, 4.0
-"""A peer is slow if this share of the rounds finds a long wait, and that is so many times the share of the quickest
-peer. On a busy machine all peers are slow, and none stands out."""
+STALL_MIN, STALLS_HALF_LIFE = 0.3, 4.0
+"""A wait without any answer is a *stall* if it takes this long. A peer's stalls add up, and count less as they age."""
+SLOW, STALLS_MAX = 1.2, 1.8
+"""A peer is slow once its stalls add up to `SLOW`, which no single stall does. The maximum lets it recover soon."""
+OUTLIER_RATIO = 4.0
+"""The stalls of a slow peer are also so many times those of the quickest one. On a busy machine none stands out."""
 LOAD_RATIO, DELAY_MAX_S = 10.0, 0.25
 """If even the quickest peer has lately been slow to answer, the machines or the network are busy. The patience is then
 so many times the longest round trip to that peer. A longer round trip than the maximum counts as the maximum."""
 SETTLING_S = 1.0
-"""For so long after a link has opened, a slow answer says nothing about load: the link back may not be open yet."""
+"""For so long after a process has started or a link has opened, the link back may not be open yet."""
 NEVER: Final = -math.inf
 
 
@@ -111,13 +112,14 @@ class Health:
         "intervals_s",
         "late_at",
         "link_open",
-        "long_waits_share",
         "news_at",
         "opened_at",
         "peak_at",
         "peak_s",
         "refused_at",
         "sampled_at",
+        "stalled_at",
+        "stalls_s",
     )
 
     def __init__(self, *, now: float) -> None:
@@ -132,7 +134,7 @@ class Health:
         self.asked: list[tuple[int, float]] = []  # (wall clock, time) of the digests that are not answered yet
         self.answered_at = NEVER  # the last answer to any request
         self.confirmed_at = NEVER  # when the last digest was sent that the peer has answered
-        self.long_waits_share = 0.0
+        self.stalls_s, self.stalled_at = 0.0, now  # the sum of the stalls when the last one ended
         self.peak_s, self.peak_at = 0.0, now  # the longest recent round trip beyond the distance, and when it was
         self.distance_s = 0.0  # the round trip to a far peer
         self.down_heartbeat = 0  # the last one before the peer went DOWN; only clearly later ones revive it
@@ -157,10 +159,6 @@ class Health:
         delay_s = min(now - asked_at - self.distance_s, DELAY_MAX_S)
         if delay_s > self.longest_delay_s(now) and asked_at > self.opened_at + SETTLING_S:
             self.peak_s, self.peak_at = delay_s, now
-
-    def is_watched(self) -> bool:
-        """Return whether the peer should get a digest in each round, because its answers are or were late."""
-        return self.long_waits_share >= SLOW_SHARE / OUTLIER_RATIO**2
 
     def is_busy(self) -> bool:
         """Return whether the peer is in a long turn."""
@@ -229,14 +227,42 @@ class Detector:
             health.intervals_s.append(min(latest - health.sampled_at, (MEAN_MAX + 2 * DEVIATION_MAX) * self._beat_s))
             health.sampled_at = latest
 
-    def sample_wait(self, health: Health, *, now: float) -> None:
-        """Record whether this round finds a long wait for an answer. An outage is not slowness, and does not count."""
-        allowed_s = WAIT_LONG * self._patience_s + self.slack_s(now) + 2 * health.distance_s
-        is_long = now - health.waiting_since() >= allowed_s and not health.is_busy()
-        if is_long and now >= self.overdue_at(health, now=now):
-            return
-        weight = self._interval_s / (WAITS_WINDOW * self._patience_s)
-        health.long_waits_share += weight * (float(is_long) - health.long_waits_share)
+    def stalls_s(self, health: Health, *, now: float) -> float:
+        """Return the sum of a peer's stalls that have ended."""
+        if not health.stalls_s:
+            return 0.0
+        return health.stalls_s * math.pow(0.5, (now - health.stalled_at) / (STALLS_HALF_LIFE * self._patience_s))
+
+    def _wait_began(self, health: Health, *, now: float) -> float:
+        """Return from when on the present wait counts as a stall. Infinity if the peer has been busy during it."""
+        since = health.waiting_since()
+        return math.inf if since == health.busy_at else since + self.slack_s(now) + 2 * health.distance_s
+
+    def end_wait(self, health: Health, *, now: float) -> None:
+        """Record that an answer has arrived while a digest was open."""
+        wait_s, patience_s = now - self._wait_began(health, now=now), self._patience_s
+        if wait_s >= STALL_MIN * patience_s:
+            total_s = self.stalls_s(health, now=now) + min(wait_s, patience_s)
+            health.stalls_s, health.stalled_at = min(total_s, STALLS_MAX * patience_s), now
+
+    def is_watched(self, health: Health, *, now: float) -> bool:
+        """Return whether a peer should get a digest in each round, because it stalls or has lately done so."""
+        return self.stalls_now(health, now=now) or self.stalls_s(health, now=now) >= STALL_MIN * self._patience_s / 2
+
+    def stalls_now(self, health: Health, *, now: float) -> bool:
+        """Return whether the present wait is half of a stall already."""
+        return now - self._wait_began(health, now=now) >= STALL_MIN * self._patience_s / 2
+
+    def slow_at(self, health: Health, *, now: float, quickest_s: float, is_accused: bool) -> float:
+        """Return when a peer is slow if no answer arrives. `quickest_s` is the lowest `stalls_s` of all peers.
+
+        If another node complains about the peer, one stall confirms that. Packet loss hits links at different times.
+        """
+        limit_s = (STALL_MIN if is_accused else SLOW) * self._patience_s
+        lacking_s = max(limit_s, OUTLIER_RATIO * quickest_s) - self.stalls_s(health, now=now)
+        if lacking_s <= 0:
+            return now
+        return self._wait_began(health, now=now) + max(lacking_s, STALL_MIN * self._patience_s)
 
     def patience_s(self, health: Health, *, now: float) -> float:
         """Return how long a peer may take to answer.
@@ -249,13 +275,6 @@ class Detector:
     def overdue_at(self, health: Health, *, now: float) -> float:
         """Return when an answer is overdue (rule 4). Infinity if none is awaited."""
         return health.waiting_since() + self.patience_s(health, now=now) if health.asked else math.inf
-
-    def symptom(self, health: Health, *, now: float, quickest_share: float) -> Symptom | None:
-        """Return what to complain about. `quickest_share` is the lowest `long_waits_share` of all reachable peers."""
-        if now >= self.overdue_at(health, now=now):
-            return Symptom.SILENT if health.link_open else Symptom.UNLINKED
-        is_slow = health.long_waits_share >= max(SLOW_SHARE, OUTLIER_RATIO * quickest_share)
-        return Symptom.SLOW if is_slow else None
 
     def phi(self, health: Health, *, silence_s: float) -> float:
         """Return -log10 of the probability that a living peer is silent for this long."""

@@ -230,6 +230,15 @@ class Fitness:
         """Whether the answer to a digest may lead to a verdict."""
         return len(self._broken_since) > 0
 
+    def accused_by_others(self) -> frozenset[NodeId]:
+        """Return the fit peers about which another fit node complains."""
+        me, unfit = self._me.node, self.unfit
+        return frozenset(
+            node
+            for node, accusers in self._jury.accusers.items()
+            if node != me and node not in unfit and any(each != me and each not in unfit for each in accusers)
+        )
+
     def may_be_convicted(self, node: NodeId) -> bool:
         """Return whether a peer that this node complains about becomes unfit as soon as another one does the same."""
         return (

@@ -126,7 +126,9 @@ class Membership:
 
     def review(self, now: float) -> None:
         """Decide again who is unfit. Afterwards `fitness.has_news` says whether to send `news`."""
-        if probed := self.fitness.review(self._liveness.complaints(now), now):
+        probed = self.fitness.review(self._liveness.complaints(now), now)
+        probed += sorted(self._liveness.doubt(self.fitness.accused_by_others(), now))
+        if probed:
             self.greet(probed, now)
 
     def news(self, now: float, *, only: NodeId = "") -> list[tuple[NodeId, bytes]]:
@@ -288,7 +290,7 @@ class Membership:
         silent_since = now - self._detector.probe_after_s
         others = [peer for peer in linked if peer.member.node not in chosen]
         silent = [peer for peer in others if peer.heard_at <= silent_since or peer.late_at > peer.heard_at]
-        watched = [peer for peer in others if peer.is_watched() and peer not in silent]
+        watched = [peer for peer in others if self._detector.is_watched(peer, now=now) and peer not in silent]
         watched.sort(key=lambda peer: peer.waiting_since())
         return [*chosen.values(), *(silent + watched)[:PROBES_MAX]]
 

@@ -14,7 +14,7 @@ import math
 from collections import deque
 from collections.abc import Sequence
 
-from respkv.cluster.detector import BUSY, BUSY_MAX_S, NEVER, Detector, Health, Symptom
+from respkv.cluster.detector import BUSY, BUSY_MAX_S, NEVER, SETTLING_S, Detector, Health, Symptom
 from respkv.cluster.members import Member, MembershipStatistics, MemberState
 from respkv.cluster.messages import ENTRIES_MAX, Accusation
 from respkv.ids import NodeId
@@ -30,6 +30,7 @@ ROUND_TRIPS_LEN = 64
 not far."""
 NEAR_S = 0.005
 """A shorter round trip needs no allowance."""
+SLOW_CHECK_S = 0.02
 ASKED_LEN = 32
 """How many unanswered digests are remembered for each peer, besides the oldest."""
 COMPLAINT_S = 1.0
@@ -52,12 +53,13 @@ class Peer(Health):
         self.symptom = Symptom.SILENT
         self.complained_at = NEVER
 
-    def follow_process(self) -> None:
-        """Hold nothing against a new process that its predecessor has failed to answer."""
+    def follow_process(self, now: float) -> None:
+        """Hold nothing against a new process that its predecessor has failed to answer, and give it time to dial."""
         if self.generation != self.member.generation:
             self.generation = self.member.generation
             self.asked.clear()
-            self.complained_at, self.long_waits_share = NEVER, 0.0
+            self.answered_at = now + SETTLING_S
+            self.complained_at, self.stalls_s = NEVER, 0.0
 
     def is_reachable(self) -> bool:
         return self.link_open and self.member.state in _REACHABLE
@@ -75,7 +77,8 @@ class Liveness:
         """The round trip in seconds to each peer that is not near."""
         self._checked_at = NEVER
         self._overdue_at = math.inf
-        """When the next answer is overdue, as of the last check."""
+        """When the next complaint is due, as of the last check."""
+        self._doubted: frozenset[NodeId] = frozenset()
         self._changes: list[Change] = []
         self._suspects_len = 0
         self.revision = 0
@@ -110,6 +113,8 @@ class Liveness:
         """Record the answer to any request. A peer that works through a backlog is late, but it has not failed."""
         peer = self.peers.get(node)
         if peer is not None:
+            if peer.asked:
+                self._detector.end_wait(peer, now=now)
             peer.answered_at = now
 
     def digest_sent(self, peer: Peer, *, wall_ms: int, now: float) -> None:
@@ -121,13 +126,13 @@ class Liveness:
     def digest_answered(self, node: NodeId, *, wall_ms: int, now: float) -> None:
         """Record the answer to the digest with this clock, or with 0 to any. Earlier digests were answered or lost."""
         peer = self.peers[node]
-        peer.answered_at = now
+        self.answered(node, now)
         for place in reversed(range(len(peer.asked))):
             asked_ms, asked_at = peer.asked[place]
             if asked_ms == wall_ms or not wall_ms:
                 if peer.confirmed_at < peer.opened_at <= asked_at:
                     # The first answer over a new link: dialling again has repaired the fault.
-                    peer.complained_at = NEVER
+                    peer.complained_at, peer.stalls_s = NEVER, 0.0
                 peer.confirmed_at = asked_at
                 peer.note_delay(asked_at=asked_at, now=now)
                 del peer.asked[: place + 1]
@@ -135,12 +140,24 @@ class Liveness:
         self.heard(node, now)
 
     def complaints(self, now: float) -> dict[NodeId, Symptom]:
-        """Return the peers that do not answer in time, or did not a moment ago."""
-        return {
-            node: peer.symptom
-            for node, peer in self.peers.items()
-            if now - peer.complained_at < COMPLAINT_S and 0 < peer.generation == peer.member.generation
-        }
+        """Return the peers that do not answer in time, or did not a moment ago.
+
+        If half of the cluster has begun to stall, all of these are returned together. Otherwise the minority of a
+        network partition would convict the first peer that it misses, before it finds that it is cut off itself.
+        """
+        known = {node: peer for node, peer in self.peers.items() if 0 < peer.generation == peer.member.generation}
+        found = {node: peer.symptom for node, peer in known.items() if now - peer.complained_at < COMPLAINT_S}
+        if not found:
+            return found
+        stalling = {node: Symptom.SILENT for node, peer in known.items() if self._detector.stalls_now(peer, now=now)}
+        return stalling | found if 2 * len(stalling.keys() | found.keys()) > len(self.peers) else found
+
+    def doubt(self, nodes: frozenset[NodeId], now: float) -> frozenset[NodeId]:
+        """Set the peers whose verdict lacks only this node's complaint. Returns those that are new, and judges them."""
+        new, self._doubted = nodes - self._doubted, nodes
+        if new:
+            self._overdue_at = now
+        return new
 
     def newly_unlinked(self, now: float) -> list[NodeId]:
         """Return the peers whose links have closed so recently that other nodes may not have noticed a failure yet."""
@@ -174,7 +191,7 @@ class Liveness:
         self.revision += 1
         if peer.link_open and peer.member.state is not MemberState.UNKNOWN:
             # If its process has died, all peers complain at once.
-            peer.follow_process()
+            peer.follow_process(now)
             peer.symptom, peer.complained_at = Symptom.UNLINKED, now
             self.digest_sent(peer, wall_ms=0, now=now)
         peer.link_open = False
@@ -240,13 +257,13 @@ class Liveness:
         """Judge every peer. `sample` is true once per round."""
         self._checked_at, self._overdue_at = now, math.inf
         reachable = [peer for peer in self.peers.values() if peer.is_reachable()]
-        quickest = min([peer.long_waits_share for peer in reachable], default=0.0)
+        quickest_s = min([self._detector.stalls_s(peer, now=now) for peer in reachable], default=0.0)
         if sample:
             # A single peer must not excuse itself.
             delays_s = [peer.longest_delay_s(now) for peer in reachable]
             self._detector.follow_load(min(delays_s) if len(delays_s) > 1 else 0.0)
         for peer in self.peers.values():
-            self._check_answers(peer, now, sample=sample, quickest_share=quickest)
+            self._check_answers(peer, now, quickest_s=quickest_s)
             state = peer.member.state
             if state is MemberState.DOWN:
                 continue
@@ -257,18 +274,22 @@ class Liveness:
             if verdict is not state:
                 self._move(peer, verdict, reason)
 
-    def _check_answers(self, peer: Peer, now: float, *, sample: bool, quickest_share: float) -> None:
+    def _check_answers(self, peer: Peer, now: float, *, quickest_s: float) -> None:
         detector = self._detector
-        peer.follow_process()
+        peer.follow_process(now)
         if not peer.link_open and not peer.asked:
             # No digest can be sent, so none will be answered.
             self.digest_sent(peer, wall_ms=0, now=now)
-        if sample:
-            detector.sample_wait(peer, now=now)
-        if (symptom := detector.symptom(peer, now=now, quickest_share=quickest_share)) is not None:
-            peer.symptom, peer.complained_at = symptom, now
-        if (overdue_at := detector.overdue_at(peer, now=now)) > now:
-            self._overdue_at = min(self._overdue_at, overdue_at)
+        overdue_at = detector.overdue_at(peer, now=now)
+        slow_at = detector.slow_at(peer, now=now, quickest_s=quickest_s, is_accused=peer.member.node in self._doubted)
+        if now >= overdue_at:
+            peer.symptom, peer.complained_at = Symptom.SILENT if peer.link_open else Symptom.UNLINKED, now
+            return
+        if now >= slow_at:
+            peer.symptom, peer.complained_at = Symptom.SLOW, now
+        # The sum of the stalls shrinks until then, so the next check must not be due at once again and again.
+        due = overdue_at if now >= slow_at else min(overdue_at, max(slow_at, now + SLOW_CHECK_S))
+        self._overdue_at = min(self._overdue_at, due)
 
     def _move(self, peer: Peer, state: MemberState, reason: str) -> None:
         member = peer.member

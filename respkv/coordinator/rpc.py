@@ -29,6 +29,8 @@ TIMED_OUT: Final = LEADER_TIMED_OUT.reply()
 TOO_LATE: Final = QuorumTimeoutError(
     "the command was on its way for too long", outcome=Outcome.PRIMARY_DID_NOTHING
 ).reply()
+HURRY_TIMEOUTS: Final = 0.2
+"""In units of `request-timeout`. An unfit node that still answers passes its commands on within a few round trips."""
 _TOO_LONG = OverloadedError(
     "the command is too long to be sent to another node (peer-queue-limit)", outcome=Outcome.NOTHING_DONE
 ).reply()
@@ -137,6 +139,14 @@ class RpcClient:
     def give_up_commands(self, peer: NodeId) -> None:
         """Wait no longer for the commands that were sent to a peer, because another node leads their keys now."""
         self._fail([sequence for sequence, each in self._pending.items() if each.node == peer and each.left])
+
+    def hurry_commands(self, peer: NodeId) -> None:
+        """Give a peer that has lost its keys only a moment to answer the commands that were sent to it."""
+        deadlines = self._deadlines
+        due = self._turn.now + HURRY_TIMEOUTS * deadlines.request_timeout_s + 2 * deadlines.far_peers.get(peer, 0.0)
+        for each in self._pending.values():
+            if each.node == peer and each.left and due < each.due:
+                each.due, self._due = due, min(self._due, due)
 
     def on_requests_lost(self, peer: NodeId, *, until: float) -> None:
         """A link to a peer has opened. The RPCs that were made up to a time found none, and were never sent."""

@@ -17,11 +17,9 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 
+from respkv.cluster.detector import BUSY_INTERVAL_S
 from respkv.pulse import PULSE
 
-INTERVAL_S = 0.1
-"""The time from the beginning of a turn to its first heartbeat, and between two of them. Peers count waits of more than
-0.15 s against a node, unless its last frame was a heartbeat."""
 WORK_MIN_S = 0.04
 """A turn sends heartbeats after this much work. With a tenth of a core, that is still before peers lose patience."""
 MEASURE_INTERVAL_S = 0.01
@@ -48,7 +46,7 @@ class Heartbeats:
 
     def begin_turn(self, now: float) -> None:
         """Start to measure anew. Turns within `MEASURE_INTERVAL_S` of the last call need not call this."""
-        self._due = now + INTERVAL_S
+        self._due = now + BUSY_INTERVAL_S
         self._cpu_before_s, self._read_s = self._cpu_clock(), 0.0
 
     def beat(self, _count: int = 0, is_announced: bool = False) -> None:  # noqa: FBT001, FBT002 - as `Pulse` calls it
@@ -57,7 +55,7 @@ class Heartbeats:
         if (now < self._due and not is_announced) or threading.get_ident() != self._thread or self._is_sending:
             return
         if is_announced or self._cpu_clock() - self._cpu_before_s + self._read_s >= WORK_MIN_S:
-            self._due = now + INTERVAL_S
+            self._due = now + BUSY_INTERVAL_S
             # The timer may interrupt the sending.
             self._is_sending = True
             try:

@@ -299,17 +299,21 @@ def test_each_peer_gets_a_message_in_bounded_time_and_all_at_once_after_a_pause(
     peers = [address_of(index).node for index in range(1, 20)]
     for peer in peers:
         machine.link_opened(peer, 0.0)
+
+    def all_answer(now: float) -> None:
+        for peer in peers:
+            machine.receive(peer, encode(Reply(EPOCH_MS, [], [], [], [])), now)
+
     assert len(machine.tick(0.0, EPOCH_MS)) == 19  # greetings
+    all_answer(0.0)
     spoken: list[set[str]] = []
     for step in range(1, 60):
-        for peer in peers:
-            machine.receive(peer, encode(Reply(EPOCH_MS, [], [], [], [])), step * 0.2)
         spoken.append({node for node, _ in machine.tick(step * 0.2, EPOCH_MS)})
+        all_answer(step * 0.2)
     assert {len(nodes) for nodes in spoken} <= {0, 3}
     assert all(set[str]().union(*spoken[start : start + 14]) == set(peers) for start in range(40))
     assert len(machine.tick(14.0, EPOCH_MS)) == 19
-    for peer in peers:
-        machine.receive(peer, encode(Reply(EPOCH_MS, [], [], [], [])), 14.0)
+    all_answer(14.0)
     assert len(machine.tick(14.2, EPOCH_MS)) == 3
 
 

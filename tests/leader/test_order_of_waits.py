@@ -152,6 +152,8 @@ def test_waits_from_the_other_side_of_a_cut_are_served_in_order() -> None:
     successor = successor_of(scene, key)
     near = next(index for index in range(1, 5) if index != successor)
     far = [index for index in range(1, 5) if index != near]
+    # Otherwise the first leader would be unfit until all links are back.
+    scene.pose_as_earlier_release(0)
     scene.cut(*both_ways(0, *far), *both_ways(near, *far))
     scene.run(6.0)
     for index in far * 2:

@@ -223,6 +223,8 @@ def test_a_leader_with_an_older_ring_finds_no_majority() -> None:
     scene = BallotScene(nodes=5)
     a, b, c = scene.replicas
     d, e = sorted(set(range(5)) - {a, b, c})
+    # Otherwise the old leader would hear that it is unfit, and not try to lead.
+    scene.pose_as_earlier_release(b)
     assert scene.call(a, "GET lock") is None
     canvass = scene.trap(lambda message: message.asks(Kind.CANVASS))
     scene.trap(lambda message: message.target == a and message.kind == frames.RING)

@@ -7,8 +7,9 @@ import threading
 
 import pytest
 
+from respkv.cluster.detector import BUSY_INTERVAL_S
 from respkv.pulse import LONG_STEPS, PULSE, STEPS_PER_BEAT
-from respkv.server.heartbeats import INTERVAL_S, WORK_MIN_S, Heartbeats
+from respkv.server.heartbeats import WORK_MIN_S, Heartbeats
 
 
 class MainThread:
@@ -38,7 +39,7 @@ def main():
 
 def test_long_work_sends_heartbeats_at_intervals(main):
     main.work(0.35)
-    assert main.sent == pytest.approx([INTERVAL_S, 2 * INTERVAL_S, 3 * INTERVAL_S], abs=0.01)
+    assert main.sent == pytest.approx([BUSY_INTERVAL_S, 2 * BUSY_INTERVAL_S, 3 * BUSY_INTERVAL_S], abs=0.01)
 
 
 def test_short_turns_send_none(main):
@@ -88,9 +89,9 @@ def test_other_threads_send_none(main):
 def test_the_timer_sends_for_code_without_steps_unless_the_links_may_be_in_use(main):
     assert signal.getitimer(signal.ITIMER_VIRTUAL)[1] > 0
     main.may_interrupt = False
-    main.now, main.cpu_s = INTERVAL_S, WORK_MIN_S
+    main.now, main.cpu_s = BUSY_INTERVAL_S, WORK_MIN_S
     signal.raise_signal(signal.SIGVTALRM)
     assert not main.sent
     main.may_interrupt = True
     signal.raise_signal(signal.SIGVTALRM)
-    assert main.sent == [INTERVAL_S]
+    assert main.sent == [BUSY_INTERVAL_S]

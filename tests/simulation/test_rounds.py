@@ -9,8 +9,7 @@ import pytest
 
 from tools.cluster.harness import ROOT
 
-ROUNDS = {"": 40, "--mixed": 50, "--mixed --paged": 10, "--regions": 30}
-ROUNDS |= {f"--gray --with {fault}": 5 for fault in ("relapses", "blocked-link-in", "refusing-port", "silent-death")}
+ROUNDS = {"": 40, "--mixed": 50, "--mixed --paged": 10, "--regions": 30, "--gray": 20}
 """The options of each kind, and how many of its seeds are played. `test_linearizable_seeds.py` has those seeds."""
 SEEDS_IN_A_TEST = 5
 FIRST_SEED = 201

@@ -27,6 +27,8 @@ from respkv.coordinator.coordinator import Coordinator
 from respkv.ids import NodeId
 from respkv.versions.clock import CLOCK_AHEAD_MAX_MS, LASTING_S, STEP_MS_MAX_MIN, WallClock, milliseconds
 
+ASK_AGAIN_S: Final = 0.05
+"""How often a starting node asks the peers whose clocks it has not read. Its keys wait meanwhile."""
 CLOCK_IGNORED: Final = "clock_ignored"
 """The fault of a node that does not use its machine's clock. It is only named: the node stays fit to lead."""
 
@@ -47,7 +49,7 @@ class ClockWatch:
         """Filters the readings of the machine's clock."""
         self._reported_step_ms: int | None = None
         self._is_far_ahead = self._has_started = False
-        self._waits_since = math.inf
+        self._waits_since, self._ask_at = math.inf, 0.0
         self._far_ahead_at: dict[NodeId, float] = {}
         """When peers have last sent a stamp that is too far ahead to be accepted."""
         self.far_members: Container[NodeId] = ()
@@ -81,6 +83,10 @@ class ClockWatch:
             self._has_started = True
             if not self.is_off:
                 self._release_stamps()
+        elif now >= self._ask_at:
+            # The answers to the first digests are lost if the links back were not open yet.
+            self._ask_at = now + ASK_AGAIN_S
+            self._membership.greet(sorted(self._live.usable() - self._machines_ahead_ms().keys()), now)
         return self._has_started
 
     def may_be_behind(self, peer: NodeId) -> bool:

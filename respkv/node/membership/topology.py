@@ -434,8 +434,8 @@ class Topology:
         self._handoff.use_members(usable=frozenset() if self._is_held else usable - {view.me}, set_aside=set_aside)
         self._handoff.use_regions(table)
         self._on_routes()
-        for node in sorted(table.unresponsive - former.unresponsive if former else table.unresponsive):
-            self._stop_waiting_for(node)
+        if former is not None:
+            self._stop_waiting_for_unfit(table, former)
 
     def _use_routes(self, table: RouteTable, view: View) -> None:
         cluster, coordinator = self._cluster, self._coordinator
@@ -452,7 +452,10 @@ class Topology:
             until=self._turn.now + coordinator.request_timeout_s,
         )
 
-    def _stop_waiting_for(self, node: NodeId) -> None:
-        """Fail the commands and reads that were sent to an unresponsive peer."""
-        self._operations.rpc.give_up_commands(node)
-        self._coordinator.reads.on_peer_closed(node)
+    def _stop_waiting_for_unfit(self, table: RouteTable, former: RouteTable) -> None:
+        """End the requests to peers that have just become unfit: at once if they do not answer, otherwise soon."""
+        for node in sorted(table.unfit - former.unfit):
+            self._operations.rpc.hurry_commands(node)
+        for node in sorted(table.unresponsive - former.unresponsive):
+            self._operations.rpc.give_up_commands(node)
+            self._coordinator.reads.on_peer_closed(node)

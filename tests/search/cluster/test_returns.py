@@ -38,6 +38,8 @@ def test_hints_of_other_databases_do_not_turn_a_query_from_the_leader_of_a_linea
     scene.run(1.0)
     scene.process(missing).start()
     scene.wait_for_rest()
+    # Otherwise the broken link would move the lead.
+    scene.pose_as_earlier_release(missing)
     scene.cut((third, leader), breaks=True)
     scene.run(1.0)
     assert scene.ask(third, *[f"SET k{number} {'x' * 1000}" for number in range(200)]) == [b"OK"] * 200

@@ -37,7 +37,7 @@ def dead_connection_is_kept() -> list[Patch]:
 @bug("slowness is no complaint")
 def slowness_is_no_complaint() -> list[Patch]:
     """A peer that answers just in time, again and again, goes on leading."""
-    return [(detector, "SLOW_SHARE", math.inf)]
+    return [(detector, "SLOW", math.inf)]
 
 
 @bug("one complaint convicts")
@@ -61,7 +61,7 @@ def cut_off_node_accuses() -> list[Patch]:
 @bug("unresponsive leader is awaited")
 def unresponsive_leader_is_awaited() -> list[Patch]:
     """Forwarded commands wait for their timeout although another node leads."""
-    return [(Topology, "_stop_waiting_for", lambda self, node: None)]
+    return [(Topology, "_stop_waiting_for_unfit", lambda self, table, former: None)]
 
 
 @bug("unfit leader is not fenced")
