@@ -7,7 +7,7 @@ from typing import Final
 from rich.text import Text
 
 from respkv.cli.output import warning
-from respkv.cluster.fitness import CLOCK, DISK, PROBATION
+from respkv.cluster.fitness import CLOCK, CLOCK_IGNORED, DISK, PROBATION
 from respkv.commands.cluster.reports import Node, Status
 
 _CHECKS: Final = {
@@ -16,6 +16,7 @@ _CHECKS: Final = {
     "slow": "Check its CPU load, swapping and packet loss",
     "cut_off": "Check that it can connect to the cluster ports of these nodes",
     CLOCK: "Check the time synchronization of its machine",
+    CLOCK_IGNORED: "Check the time synchronization of its machine",
     DISK: "Check its disk",
 }
 _CHECK_OF_LATER_KINDS: Final = "See its log"
@@ -37,9 +38,16 @@ def fitness_warnings(status: Status) -> list[Text]:
     return lines
 
 
+def harms_commands(node: Node) -> bool:
+    """Return whether a node still leads although it has a problem that clients can notice."""
+    return node.problem is not None and node.problem.kind != CLOCK_IGNORED and not node.unfit
+
+
 def _effect(status: Status, node: Node) -> str:
-    if not node.unfit:
+    if harms_commands(node):
         return "It has not been replaced as a leader, so commands on its keys can be slow or fail"
+    if not node.unfit:
+        return "It serves with the time of the cluster"
     near = [other for other in status.nodes if other.region == node.region and other.standing == "member"]
     if any(other.state == "up" and not other.unfit for other in near):
         return "Its keys are led by their fit replicas"

@@ -35,6 +35,8 @@ BLAME_S: Final = 5.0
 CLOCK: Final = "clock"
 DISK: Final = "disk"
 """The faults that a node reports about itself. One with a wrong clock is unfit. A stalled disk is only named."""
+CLOCK_IGNORED: Final = "clock_ignored"
+"""The fault of a node that does not use its machine's clock. It is only named: the node stays fit to lead."""
 PROBATION: Final = "probation"
 _SYMPTOMS: Final = {
     Symptom.UNLINKED: ("unreachable", "its cluster port cannot be reached from {}"),
@@ -49,7 +51,7 @@ class Problem(NamedTuple):
     """What is wrong with a node."""
 
     kind: str
-    """One word: `unreachable`, `silent`, `slow`, `cut_off`, `clock`, `disk` or `probation`."""
+    """One word: `unreachable`, `silent`, `slow`, `cut_off`, `clock`, `clock_ignored`, `disk` or `probation`."""
     text: str
 
 

@@ -52,6 +52,16 @@ def test_a_probation_is_no_warning_and_a_kind_of_a_later_release_is_one():
     assert lines_of(status_with(unfit=True, problem=Problem(kind="later", text="t")))[0].endswith("See its log")
 
 
+def test_an_ignored_clock_is_not_said_to_harm_commands():
+    status = status_with(problem=Problem(kind="clock_ignored", text="it ignores its clock"))
+    assert lines_of(status) == [
+        "[WARN] a has a problem: it ignores its clock. It serves with the time of the cluster. "
+        "Check the time synchronization of its machine"
+    ]
+    verdict = judge(Picture(status, {}), [])
+    assert (verdict.level, verdict.headline) == ("warning", "All 3 nodes are up. No database has keys.")
+
+
 def test_a_fault_delays_a_rolling_restart_and_a_probation_does_not():
     assert _problem_of(status_with(unfit=True, problem=SLOW).nodes[0]) == "has a problem: it answers b late"
     assert _problem_of(status_with(unfit=True, problem=Problem(kind="probation", text="t")).nodes[0]) == ""

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.cluster.fitness import CLOCK
-from respkv.node.membership.clock_watch import CLOCK_IGNORED
+from respkv.cluster.fitness import CLOCK, CLOCK_IGNORED
 from respkv.simulation.process import EPOCH_MS
 from respkv.simulation.world import World
 from respkv.versions.clock import LASTING_S, milliseconds

@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from respkv.cli.console.views import Picture
+from respkv.cli.fitness_warnings import harms_commands
 from respkv.cli.status_warnings import release_notes, warnings
 from respkv.client.units import show_count, show_databases, show_nodes
 from respkv.commands.cluster.reports import Node, Status
@@ -110,6 +111,6 @@ def _effect(picture: Picture) -> str:
         return f"Commands are refused for {'; '.join(parts)}"
     if any(node.refuses_writes for node in picture.status.nodes):
         return "Not all nodes store writes"
-    if any(node.problem and not node.unfit for node in picture.status.nodes):
+    if any(harms_commands(node) for node in picture.status.nodes):
         return "Some commands can be slow or fail"
     return "Every database in use can be read and written" if picture.status.databases else "No database has keys"

@@ -19,7 +19,7 @@ from collections.abc import Collection, Container
 from typing import Final
 
 from respkv.cluster.clocks import PEERS_MIN, ROUND_TRIP_MAX_MS, majority_ms
-from respkv.cluster.fitness import CLOCK
+from respkv.cluster.fitness import CLOCK, CLOCK_IGNORED
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
@@ -29,8 +29,6 @@ from respkv.versions.clock import CLOCK_AHEAD_MAX_MS, LASTING_S, STEP_MS_MAX_MIN
 
 ASK_AGAIN_S: Final = 0.05
 """How often a starting node asks the peers whose clocks it has not read. Its keys wait meanwhile."""
-CLOCK_IGNORED: Final = "clock_ignored"
-"""The fault of a node that does not use its machine's clock. It is only named: the node stays fit to lead."""
 
 
 class ClockWatch:
