@@ -24,7 +24,7 @@ from respkv.cluster import published
 from respkv.cluster.detector import NEVER, Symptom
 from respkv.cluster.liveness import Peer
 from respkv.cluster.members import Member, MemberState
-from respkv.cluster.messages import ENTRIES_MAX, FAULT_LEN_MAX, TERM_MAX, Report
+from respkv.cluster.messages import ENTRIES_MAX, FAULT_LEN_MAX, GENERATION_MAX, TERM_MAX, Report
 from respkv.cluster.verdicts import Jury
 from respkv.ids import NodeId
 
@@ -136,6 +136,10 @@ class Fitness:
         if member is self._me:
             if generation == member.generation and term > self.term:
                 self.term = term
+                self._note_change()
+            elif member.generation < generation < GENERATION_MAX:
+                # Otherwise the peers would hold that term against this process for ever.
+                member.generation = generation + 1
                 self._note_change()
         elif (generation, term) > self._terms.get(member.node, (0, 0)):
             self._terms[member.node] = generation, term
@@ -255,6 +259,7 @@ class Fitness:
     def is_still_faulty(self, now: float) -> bool:
         """Return whether this node has a fault, others complain about it, or only it complains about a peer."""
         me, jury = self._me.node, self._jury
+        is_alone = not any(peer.member.state is MemberState.UP for peer in self._peers.values())
         return (
             CLOCK in self._faults
             or me in jury.failed_nodes()
@@ -262,6 +267,7 @@ class Fitness:
             or any(
                 jury.may_judge(me, about=node) and now - self._blamed_at.get(node, NEVER) > BLAME_S
                 for node in self._complaints
+                if is_alone or self._members[node].state is not MemberState.DOWN
             )
         )
 

@@ -33,6 +33,7 @@ from respkv.cluster.members import (
     Traffic,
 )
 from respkv.cluster.messages import Deltas, Digest, Message, Reply, decode, encode
+from respkv.cluster.published import REFUSES
 from respkv.cluster.reconcile import News, Reconciler
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
@@ -140,8 +141,22 @@ class Membership:
         return [self._send(node, message) for node in ([only] if only else sorted(self.links)) if node in self._peers]
 
     def awaiting_verdict(self, now: float) -> frozenset[NodeId]:
-        """Return the peers to which the link has just closed. Until they are unfit, they may still lead their keys."""
-        return frozenset([node for node in self._liveness.newly_unlinked(now) if self.fitness.may_be_convicted(node)])
+        """Return the fit peers to which there is no link, and whose keys this node must not take over yet.
+
+        They may still lead for all other nodes. A fit node waits only while a verdict can be expected, and an unfit one
+        until they are down.
+        """
+        fitness = self.fitness
+        if self._me.node not in fitness.unfit:
+            return frozenset([node for node in self._liveness.newly_unlinked(now) if fitness.may_be_convicted(node)])
+        return frozenset(
+            node
+            for node, peer in self._peers.items()
+            if not peer.link_open
+            and peer.member.state is MemberState.SUSPECT
+            and node not in fitness.unfit
+            and not peer.member.application.get(REFUSES)
+        )
 
     def _until_round_ms(self, wall_ms: int) -> int:
         """Return the time until the next round. In a small cluster that is at a multiple of the interval."""

@@ -3,7 +3,7 @@
 `Liveness` collects the evidence about each peer, such as frames and links that open or close. It keeps the peer's state
 up to date with the verdicts of `detector`.
 
-Rule 1: `heard` and `answered` run once per frame. They stay at one lookup, one assignment and one comparison.
+Rule 1: `heard` and `answered` run once per frame. They stay at one lookup and a few assignments.
 Rule 2: a peer stays until it leaves the ring. The first sign of life ends DOWN.
 Rule 3: a node suspects a peer only on its own evidence. Other nodes can only speed up or refute the suspicion.
 """
@@ -30,6 +30,8 @@ ROUND_TRIPS_LEN = 64
 not far."""
 NEAR_S = 0.005
 """A shorter round trip needs no allowance."""
+BUSY_TURNS_MAX = 3
+"""A busy peer answers a digest in its next turn. If it has not after so many long turns, it does not get the digests."""
 SLOW_CHECK_S = 0.02
 ASKED_LEN = 32
 """How many unanswered digests are remembered for each peer, besides the oldest."""
@@ -41,7 +43,16 @@ _REACHABLE = (MemberState.UP, MemberState.SUSPECT)
 class Peer(Health):
     """A member other than this node."""
 
-    __slots__ = ("accused", "accused_at", "complained_at", "generation", "member", "round_trips_s", "symptom")
+    __slots__ = (
+        "accused",
+        "accused_at",
+        "busy_turns",
+        "complained_at",
+        "generation",
+        "member",
+        "round_trips_s",
+        "symptom",
+    )
 
     def __init__(self, member: Member, *, now: float) -> None:
         super().__init__(now=now)
@@ -52,6 +63,7 @@ class Peer(Health):
         self.generation = member.generation  # the process that the waits and the complaint are about
         self.symptom = Symptom.SILENT
         self.complained_at = NEVER
+        self.busy_turns = 0  # its long turns since its last answer, while a digest was open
 
     def follow_process(self, now: float) -> None:
         """Hold nothing against a new process that its predecessor has failed to answer, and give it time to dial."""
@@ -115,7 +127,7 @@ class Liveness:
         if peer is not None:
             if peer.asked:
                 self._detector.end_wait(peer, now=now)
-            peer.answered_at = now
+            peer.answered_at, peer.busy_turns = now, 0
 
     def digest_sent(self, peer: Peer, *, wall_ms: int, now: float) -> None:
         """Begin to wait for an answer. A peer that was never heard may still be starting, and owes none."""
@@ -172,7 +184,11 @@ class Liveness:
     def heard_busy(self, node: NodeId, now: float) -> None:
         """Record that a peer is alive, but answers nothing before a long turn has ended."""
         peer = self.peers.get(node)
-        if peer is not None and now - peer.heard_at < BUSY_MAX_S:
+        if peer is None or now - peer.heard_at >= BUSY_MAX_S:
+            return
+        if peer.asked and not peer.is_busy():
+            peer.busy_turns += 1
+        if peer.busy_turns <= BUSY_TURNS_MAX:
             peer.busy_at = now
 
     def link_opened(self, node: NodeId, now: float) -> None:

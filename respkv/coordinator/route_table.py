@@ -192,7 +192,7 @@ class RouteTable:
         return self.unfit & self.suspects
 
     def _contested(self) -> frozenset[int]:
-        """Return the partitions of available databases that this node leads only because a link has just closed."""
+        """Return the partitions of available databases that this node leads only because a link is closed."""
         view = self._view
         if not view.undecided:
             return frozenset()

@@ -24,6 +24,7 @@ from typing import Any, Final
 
 from respkv.background.local_node import LocalNode
 from respkv.coordinator.comparisons import Inequality
+from respkv.coordinator.rpc import TIMED_OUT
 from respkv.engine.forwarding import Forwarding
 from respkv.errors import Outcome, QuorumTimeoutError
 from respkv.ids import NodeId
@@ -209,6 +210,10 @@ class CatchingUp:
         if jobs:
             for ended in self._forwarding.send_to_deputy(deputy, jobs):  # noqa: UP028 - a list takes no `send`
                 yield ended
+            for job in jobs:
+                if job.is_write and job.partition in executor.fenced:
+                    # The next leader does not know of the deputy, and may have given the same result.
+                    job.reply = TIMED_OUT * job.count()
             for job in waits.after_deputy(jobs):
                 job.last = deputy
                 job.finish()

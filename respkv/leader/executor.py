@@ -220,6 +220,7 @@ class Executor(BatchRunner):
         self.fenced.clear()
         if self._me in table.unfit:
             others = [partition for partition in table.ring.partitions if not self._leads(partition)]
+            self.fenced.update(table.contested)
             self.fenced.update([partition for partition in others if not table.routes[partition].is_linearizable])
         self._rules = self._rules_by_kind(has_regions=table.has_regions)
         self.keyspace.use_rules(self._rules[False])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from respkv.cluster.messages import Deltas, Report, encode
 from respkv.node.membership.probation import PROBATION_MIN_S
 from respkv.simulation.gray_scenario import EARLIER_FORMAT, PROMISES, gray_scenario
 from respkv.simulation.verdict import play
@@ -140,3 +141,65 @@ def test_a_node_takes_its_keys_back_in_order_after_its_probation():
     scene.wait_until(lambda: unfit(scene, 0), within_s=1.0, step_s=0.1)
     scene.wait_until(lambda: not unfit(scene, 0), within_s=2 * PROBATION_MIN_S, step_s=DELAY_S / 5)
     assert sorted(increments(scene, key, (0, 1, 2), rounds=5)) == list(range(1, 16))
+
+
+@pytest.mark.slow
+def test_an_unfit_node_does_not_lead_because_it_lacks_a_link_to_the_fit_one():
+    scene = strict_scene()
+    key, network = scene.key_of(primary=0), scene.world.network
+    first, second, third = scene.replicas(key, "")
+    network.block([(first, second)], refuses=True)
+    scene.run(1.2)
+    network.unblock([(first, second)], refuses=True)
+    scene.run(0.6)
+    network.block([(first, third)], refuses=True)
+    scene.run(1.3)
+    assert unfit(scene, first) == {first, second}
+    numbers = increments(scene, key, (first, third), rounds=20)
+    assert len(set(numbers)) == len(numbers) >= 20
+
+
+@pytest.mark.slow
+def test_long_turns_do_not_hide_a_dead_connection():
+    scene = strict_scene()
+    scene.world.network.block([(1, 0)], refuses=False)
+    for _ in range(8):
+        scene.node(1).membership.heard_busy(scene.process(0).me, scene.node(1).coordinator.turn.now)
+        scene.run(0.3)
+    assert unfit(scene, 2) == {0, 1}
+
+
+@pytest.mark.slow
+def test_a_verdict_about_a_later_process_does_not_last():
+    """It would count for the peers, while the node itself went on leading."""
+    scene = strict_scene()
+    victim, turn = scene.process(0).me, scene.node(1).coordinator.turn
+    report = Report(1, 1, [], [(bytes.fromhex(victim[:16]), turn.wall_ms + 10**9, 1)], {})
+    scene.node(1).membership.receive(scene.process(2).me, encode(Deltas(turn.wall_ms, [], report)), turn.now)
+    assert unfit(scene, 1) == {0}
+    scene.run(1.0)
+    assert [unfit(scene, index) for index in range(3)] == [set()] * 3
+
+
+@pytest.mark.slow
+def test_a_probation_ends_while_other_nodes_are_down():
+    scene = strict_scene(nodes=4)
+    scene.process(0).stop(1.5)
+    scene.run(2.0)
+    for index in (2, 3):
+        scene.process(index).stop(100.0)
+    assert 0 in unfit(scene, 1)
+    scene.wait_until(lambda: 0 not in unfit(scene, 1), within_s=15.0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("was_busy", [False, True])
+def test_short_stalls_make_a_node_unfit_unless_they_follow_long_work(was_busy):
+    scene = strict_scene()
+    for index in (1, 2) if was_busy else ():
+        scene.node(index).membership.heard_busy(scene.process(0).me, scene.node(index).coordinator.turn.now)
+    scene.run(0.2)
+    for _ in range(4):
+        scene.process(0).stop(0.45)
+        scene.run(0.47)
+    assert unfit(scene, 1) == (set() if was_busy else {0})

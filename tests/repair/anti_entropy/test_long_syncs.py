@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from respkv.cluster.fitness import CLOCK
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.comparison import Comparison
 from respkv.datatypes.elements import sections
@@ -218,3 +219,21 @@ def test_hints_for_many_large_collections_are_delivered_quickly_by_a_limited_num
 
     scene.wait_until(is_delivered, within_s=5.0, step_s=0.001)
     assert (max(counts), scene.differences()) == (8, [])
+
+
+@pytest.mark.slow
+def test_the_reply_of_a_deputy_fails_if_its_leader_has_become_unfit() -> None:
+    """The next leader may have popped the same element."""
+    scene, key = filled(**{"max-hints-size": "1"})
+    scene.process(0).kill()
+    scene.run(3.0)
+    push(scene, 1, key, range(COUNT, 3 * COUNT))
+    bring_back_leader(scene)
+    leader = scene.node(0)
+    client = scene.send(0, f"LPOP {key}")
+    scene.wait_until(leader.operations.rpc.awaits_replies, within_s=2.0, step_s=0.002)
+    leader.membership.fitness.set_fault(CLOCK, "its clock is wrong")
+    leader.membership.review(leader.coordinator.turn.now)
+    leader.topology.follow_fitness()
+    scene.wait_until(lambda: not client.waiting, step_s=0.01)
+    assert str(client.replies[0]).startswith("TIMEOUT the key's leader")
