@@ -234,9 +234,14 @@ class Detector:
         return health.stalls_s * math.pow(0.5, (now - health.stalled_at) / (STALLS_HALF_LIFE * self._patience_s))
 
     def _wait_began(self, health: Health, *, now: float) -> float:
-        """Return from when on the present wait counts as a stall. Infinity if the peer has been busy during it."""
+        """Return from when on the present wait counts as a stall. Infinity if the peer was busy shortly before.
+
+        After a long turn, a peer first works through what has piled up.
+        """
         since = health.waiting_since()
-        return math.inf if since == health.busy_at else since + self.slack_s(now) + 2 * health.distance_s
+        if since < health.busy_at + SILENCE_MIN * self._beat_s:
+            return math.inf
+        return since + self.slack_s(now) + 2 * health.distance_s
 
     def end_wait(self, health: Health, *, now: float) -> None:
         """Record that an answer has arrived while a digest was open."""

@@ -288,7 +288,9 @@ class Fitness:
         """Return what is wrong with a member. It need not be unfit: one complaint is enough, or a fault of its own."""
         if node not in self._members:
             return None
-        for kind, text in sorted(self.faults_of(node).items()):
+        faults = self.faults_of(node)
+        if faults and (CLOCK in faults or node not in self.unfit or node not in self._jury.accusers):
+            kind, text = min(faults.items())
             return Problem(kind, text)
         # What an unfit node says about a fit one is probably its own fault.
         accusers = [each for each in self._jury.accusers.get(node, []) if node in self.unfit or each not in self.unfit]

@@ -31,7 +31,7 @@ not far."""
 NEAR_S = 0.005
 """A shorter round trip needs no allowance."""
 BUSY_TURNS_MAX = 3
-"""A busy peer answers a digest in its next turn. If it has not after so many long turns, it does not get the digests."""
+"""A busy peer answers a digest in its next turn. One that has not after so many long turns gets no digests."""
 SLOW_CHECK_S = 0.02
 ASKED_LEN = 32
 """How many unanswered digests are remembered for each peer, besides the oldest."""
