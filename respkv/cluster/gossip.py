@@ -211,13 +211,7 @@ class Membership:
                 self.statistics.refutations_total += 1
                 self._me.heartbeat += 1
         if isinstance(message, Reply):
-            self._liveness.digest_answered(source, wall_ms=message.digest_wall_ms, now=now)
-        if isinstance(message, Reply) and self._stepped_to_ms < message.digest_wall_ms <= self._wall_ms(now):
-            took_ms = self._wall_ms(now) - message.digest_wall_ms
-            self._liveness.measured(source, took_ms / 1000)
-            self._clocks.observe_reply(
-                source, wall_ms=message.wall_ms, ignored_ms=message.ignored_ms, round_trip_ms=took_ms, now=now
-            )
+            self._measure(source, message, now)
         if not isinstance(message, Digest) and message.deltas:
             self._values_revision += 1
         news = News()
@@ -228,6 +222,19 @@ class Membership:
         if is_new or news.restarted or self.fitness.awaits_answers:
             self.review(now)
         return [] if answer is None else [self._send(source, answer)]
+
+    def _measure(self, source: NodeId, reply: Reply, now: float) -> None:
+        """Take from a reply that the peer answers, how far away it is, and what its machine's clock shows."""
+        self._liveness.digest_answered(source, wall_ms=reply.digest_wall_ms, now=now)
+        took_ms = 0  # Early releases do not repeat the clock of the digest.
+        if reply.digest_wall_ms:
+            if not self._stepped_to_ms < reply.digest_wall_ms <= self._wall_ms(now):
+                return
+            took_ms = self._wall_ms(now) - reply.digest_wall_ms
+            self._liveness.measured(source, took_ms / 1000)
+        self._clocks.observe_reply(
+            source, wall_ms=reply.wall_ms, ignored_ms=reply.ignored_ms, round_trip_ms=took_ms, now=now
+        )
 
     def _answer(self, message: Message, news: News, now: float) -> Message | None:
         reconciler = self._reconciler

@@ -155,6 +155,13 @@ def test_an_outage_does_not_change_the_rhythm_of_a_peer() -> None:
     assert machine.phi(PEER, 68.5) == pytest.approx(before, abs=0.05)
 
 
+def test_the_reply_of_an_early_release_shows_its_clock() -> None:
+    """Otherwise a node that starts beside such releases would wait `request-timeout` for a comparison of clocks."""
+    machine = make()
+    machine.receive(PEER, encode(Reply(EPOCH_MS + 7, [], [], [], [])), 0.0)
+    assert machine.machines_ahead_ms(wall_ms=EPOCH_MS, now=0.0) == {PEER: 7}
+
+
 def test_values_behind_a_gap_are_requested_again() -> None:
     machine = make()
     gapped = Delta(bytes.fromhex(PEER), GENERATION, 9, 9, 5, None, [("keys", 9, 1)])
