@@ -9,6 +9,7 @@ several rounds, each with a new cluster, and the percentiles of all rounds toget
 
 from __future__ import annotations
 
+import math
 import multiprocessing
 import shutil
 import statistics
@@ -136,8 +137,8 @@ class Round:
 
 
 def p99_ms(latencies: list[float]) -> float:
-    """Return the 99th percentile in milliseconds."""
-    return statistics.quantiles(latencies, n=100)[98] * 1000
+    """Return the 99th percentile in milliseconds, or NaN if a busy machine has left too few requests for it."""
+    return statistics.quantiles(latencies, n=100)[98] * 1000 if len(latencies) > 1 else math.nan
 
 
 def run() -> None:
