@@ -84,7 +84,7 @@ class ClockWatch:
         elif now >= self._ask_at:
             # The answers to the first digests are lost if the links back were not open yet.
             self._ask_at = now + ASK_AGAIN_S
-            self._membership.greet(sorted(self._live.usable() - self._machines_ahead_ms().keys()), now)
+            self._membership.greet(sorted(self._live.usable().difference(self._machines_ahead_ms())), now)
         return self._has_started
 
     def may_be_behind(self, peer: NodeId) -> bool:
