@@ -559,13 +559,13 @@ class Executor(BatchRunner):
         """Merge what the replicas knew, then run the commands in order, and send what they have changed."""
         self.send_changes()
         if len(batch.queues) > 1 and batch.routes is not self._routes:
-            # They may go to different replicas now.
+            # The batch's partitions may have different replicas now.
             self._ask_alone(batch)
             return
         partition = batch.queues[0].partition
         keyspace, route = self.keyspace, self._routes[partition]
         if not route.local_write:
-            # Nobody would remove what this node took in now.
+            # This node holds the partition no longer, so no cleanup would delete records that it merged now.
             self.go_on(batch)
             self.others.redirect(batch.jobs)
             return
@@ -615,8 +615,7 @@ class Executor(BatchRunner):
             self.caught_up_total += len(news) // 2
             self._replica.take(news)
             if self.keyspace.has_fragments:
-                # Nobody would remove what this node has taken in for the replicas, unless it is written for them, with
-                # hints.
+                # A fallback's copy is deleted only with its hint. So the merged records are written to the replicas.
                 self.keyspace.add_merged(news)
 
     def fail(self, batch: CommandBatch, error: ClientError) -> None:

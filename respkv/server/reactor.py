@@ -17,6 +17,7 @@ from typing import Final
 
 import trio
 
+from respkv import formats
 from respkv.node import turns
 from respkv.pulse import PULSE
 from respkv.server.clients import Clients
@@ -28,7 +29,7 @@ from respkv.server.shares import ShareFiles
 from respkv.server.snapshots import SnapshotProcess
 from respkv.server.sockets import Sockets
 from respkv.server.syncs import SyncSender
-from respkv.transport.frames import BUSY, BUSY_FORMAT
+from respkv.transport.frames import BUSY
 
 EVENTS_PER_TURN_MAX: Final = 512
 POLL_S: Final = 0.005
@@ -112,7 +113,7 @@ class Reactor:
     def _send_busy(self) -> None:
         node = self.sockets.node
         # Releases before 0.7.0 would take it for a frame of a node without a ring. They cannot run in format 8.
-        if node.upgrades.in_use >= BUSY_FORMAT or node.membership.fitness.is_understood():
+        if node.upgrades.has(formats.FAILOVERS) or node.membership.fitness.is_understood():
             for link in list(self.peers.links.values()):
                 link.send_control(BUSY)
 

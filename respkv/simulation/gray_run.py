@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
+from respkv import formats
 from respkv.databases import stored
 from respkv.ids import NodeId
 from respkv.node.turns import Departures
@@ -17,9 +18,11 @@ from respkv.simulation.gray_scenario import EARLIER_FORMAT, PROMISES
 from respkv.simulation.process import Process
 from respkv.simulation.programs import Packet
 from respkv.simulation.world import World
+from respkv.versions.clock import CLOCK_AHEAD_MAX_MS
 
 START_S: Final = 20.0
 PLAIN_PAUSE_S: Final = 0.25
+LEAP_PAUSE_S: Final = 2.5
 RETURN_S: Final = 30.0
 """Enough for the probation after two relapses."""
 AFTER_RETURN_S: Final = 0.5
@@ -103,7 +106,7 @@ class GrayRun:
         """Mostly take the leader of linearizable keys. Every node leads some keys of a spread database."""
         leader = self._leader(self._peer, self._linearizable, TAGS[0])
         if self._rng.random() < 0.8:
-            self._near.sort(key=lambda each: each.me != leader or each.newest_format == EARLIER_FORMAT)
+            self._near.sort(key=lambda each: each.me != leader or not formats.FAILOVERS.is_in(each.newest_format))
         self._victim, self._peer = self._near[:2]
 
     def _choose_tags(self, database: int) -> list[bytes]:
@@ -181,8 +184,14 @@ class GrayRun:
             if self._promise.moves_keys and process.index not in self._has_moved:
                 yield f"n{self._victim.index} has not stopped leading for n{process.index}"
 
+    def _have_all_clocks_leapt(self) -> bool:
+        """Return whether all clocks were set further ahead than nodes accept stamps. The manual allows a pause then."""
+        return all(process.clock.offset_ms > CLOCK_AHEAD_MAX_MS for process in self._world.processes)
+
     def _check_verdicts(self) -> Iterator[str]:
         suspects = self._near[: 0 if self._scenario.has_earlier_release else self._promise.suspects]
+        if self._have_all_clocks_leapt():
+            suspects = self._world.processes
         for index in sorted(self._verdicts.keys() - {process.index for process in suspects}):
             yield f"a false failover: n{index} was unfit {self._verdicts[index]}"
 
@@ -190,8 +199,9 @@ class GrayRun:
         for probe, allowed_s in self._probes.items():
             pause_s, request = probe.longest_pause()
             is_promised = allowed_s == PLAIN_PAUSE_S or not self._scenario.has_earlier_release
-            if is_promised and probe.process is not self._victim and pause_s > allowed_s:
-                yield f"not served for {pause_s:.2f} s (bound {allowed_s:.2f} s), since {request}"
+            bound_s = LEAP_PAUSE_S if self._have_all_clocks_leapt() else allowed_s
+            if is_promised and probe.process is not self._victim and pause_s > bound_s:
+                yield f"not served for {pause_s:.2f} s (bound {bound_s:.2f} s), since {request}"
 
     def _check_results(self) -> Iterator[str]:
         scenario, requests = self._scenario, self._world.history.requests

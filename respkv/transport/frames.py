@@ -54,8 +54,6 @@ INLINE_BYTES_MAX: Final = 240
 BUSY: Final = bytes(HEADER_BYTES)
 """The frame that a node sends from within long work, to show that it is alive. It tells nothing else, because the log
 of that turn is not written yet."""
-BUSY_FORMAT: Final = 8
-"""All releases that read this format know `BUSY`."""
 
 Message = tuple[int, int, bytes]
 

@@ -108,6 +108,7 @@ def test_a_node_that_was_away_for_too_long_brings_no_deleted_key_into_a_restore(
     scene.run(1.0)
     # Its old log goes on until it hears of its mark.
     scene.process(2).start()
+    scene.node(2).clock_watch._confirm()  # It may compare clocks before that.
     scene.run(2.0)
     snapshot = restore(archive, moment)
     assert names(snapshot) == {"kept"}

@@ -413,9 +413,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "early cells of a document collected": (
         test_documents.test_cells_that_have_overtaken_their_container_are_not_collected
     ),
-    "lagging replica is asked": partial(
-        query_returns.test_a_node_does_not_answer_before_it_has_met_the_node_that_holds_its_hints, 2
-    ),
+    "lagging replica is asked": query_returns.test_a_query_does_not_ask_a_replica_that_lacks_the_last_writes,
     "long script expects no merge": partial(
         test_long_scripts.test_a_claim_keeps_an_entry_that_is_on_its_way_from_another_region, "XAUTOCLAIM @ g other 0 0"
     ),

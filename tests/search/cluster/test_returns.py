@@ -104,3 +104,14 @@ def test_a_node_without_a_cluster_does_not_deny_that_an_index_exists():
         client = scene.send(3, line)
         scene.wait_until(lambda client=client: not client.waiting)
         assert "belongs to no cluster yet" in str(client.replies)
+
+
+def test_a_query_does_not_ask_a_replica_that_lacks_the_last_writes():
+    scene = Scene()
+    assert scene.ask(0, "SELECT 1", "FT.CREATE i SCHEMA t TAG") == [b"OK", b"OK"]
+    scene.run(1.0)
+    leader, *_, last = (each.index for each in scene.world.primaries_of(scene.node(0).store.layout.first(1)))
+    scene.cut((leader, last))
+    assert scene.ask(leader, "SELECT 1", "HSET k t a")[1] == 1
+    (second,) = {0, 1, 2} - {leader, last}
+    assert scene.ask(second, "SELECT 1", COUNT)[1] == [1]
