@@ -36,6 +36,7 @@ from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.routes import Route
+from respkv.coordinator.rpc import LEADER_TIMED_OUT
 from respkv.databases import is_linearizable
 from respkv.datatypes.folding import FoldCandidates
 from respkv.errors import (
@@ -64,6 +65,7 @@ from respkv.leader.batching import (
     queues_of_shards,
 )
 from respkv.leader.host import CommandHost
+from respkv.leader.internal_names import WAIT
 from respkv.leader.jobs import NO_ITEMS, Job, extra_time_s
 from respkv.leader.reservations import Reservations
 from respkv.leader.runner import RUN_BYTES_MAX, WRITTEN_RATIO, CommandRunner, is_exempt
@@ -571,7 +573,7 @@ class Executor(BatchRunner):
             return
         self._end_late(batch)
         if self.fenced:
-            self.others.redirect(batch.take_fenced())
+            self._pass_on_fenced(batch.take_fenced())
         known: Container[bytes] = ()
         if batch.equal_keys is not None and batch.routes is self._routes:
             known = batch.equal_keys
@@ -594,6 +596,14 @@ class Executor(BatchRunner):
         else:
             batch.written()
         self.go_on(batch)
+
+    def _pass_on_fenced(self, jobs: list[Job]) -> None:
+        """Send commands to their new leader, and waits back to their nodes.
+
+        Those may have given up on this node and retried already. A wait that was passed on would then pop for nobody.
+        """
+        self.waits.give_up([job for job in jobs if job.words[0] == WAIT], LEADER_TIMED_OUT)
+        self.others.redirect([job for job in jobs if job.words[0] != WAIT])
 
     def rehearse(self, batch: CommandBatch, *, known: Container[bytes]) -> list[bytes]:
         """Run a batch of a linearizable database, and undo it. Returns what it would change.

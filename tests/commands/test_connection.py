@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from respkv.cluster.published import RELEASE
 from respkv.engine.client import Client, describe
 from respkv.engine.table import REDIS_VERSION
 from respkv.node import turns
@@ -263,6 +264,9 @@ def stale_leader() -> Connection:
     leader = world.leader_of(b"k")
     client, name = world.connect((leader + 1) % 3), world.nodes[leader].me
     others = [index for index in range(3) if index != leader]
+    # With an earlier release among them, the leader is not found unfit, and returns as soon as its links do.
+    world.nodes[client.index].membership.publish(RELEASE, "0.7.0")
+    world.run(0.5)
     client.ask("SET k 10")
     for index in others:
         world.arrive(index, (turns.PEER_CLOSED, name, "reset"))
