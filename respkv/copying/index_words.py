@@ -40,6 +40,8 @@ _OF_VECTORS: Final = {
 }
 _WITH_VALUES: Final = (b"WEIGHT", b"SEPARATOR", b"PHONETIC", b"M")
 """The options of a field that take a value. All other words in upper case are flags."""
+_LAST_FLAGS: Final = (b"SORTABLE", b"UNF", b"NOINDEX")
+"""Redis accepts these only after the options of the field's type, although FT.INFO shows them earlier."""
 _SWITCHES: Final = (b"0", b"1", 0, 1)
 _VALKEY_NAMES: Final = {
     b"NO_STEM": b"NOSTEM",
@@ -136,7 +138,8 @@ def _words_of_field(attribute: list[Any]) -> Iterator[bytes | int]:
         yield from (facts[b"algorithm"], len(space), *space)
     else:
         yield from (word for option in _WITH_VALUES if facts.get(option) for word in (option, facts[option]))
-    yield from flags
+    yield from (flag for flag in flags if flag not in _LAST_FLAGS)
+    yield from (flag for flag in _LAST_FLAGS if flag in flags)
 
 
 def are_equivalent(one: Index, other: Index) -> bool:

@@ -35,7 +35,7 @@ def test_the_words_are_those_that_made_the_index():
     words = words_in([*reply, b"stopwords_list", []], prefix=b"p:")
     assert b" ".join(words).decode() == (
         "ON HASH PREFIX 2 p:a: p:b: SCORE 0.5 NOHL STOPWORDS 0 SCHEMA "
-        "t AS tt TEXT WEIGHT 2.5 SORTABLE UNF NOSTEM WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING "
+        "t AS tt TEXT WEIGHT 2.5 NOSTEM WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING SORTABLE UNF "
         "g TAG SEPARATOR ; CASESENSITIVE SORTABLE UNF "
         "v VECTOR HNSW 10 TYPE FLOAT32 DIM 4 DISTANCE_METRIC COSINE M 20 EF_CONSTRUCTION 200 INDEXMISSING"
     )
