@@ -214,3 +214,13 @@ def stock_valkey_9(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 def stock_newer(request: pytest.FixtureRequest) -> Path:
     """Runs a test with Redis 8, and again with Valkey 9."""
     return request.getfixturevalue(request.param)
+
+
+@pytest.fixture
+def earlier_objects():
+    """Keep everything alive that earlier tests have left, so that a test of the collector sees only its own garbage."""
+    gc.unfreeze()
+    objects = gc.get_objects()
+    yield objects
+    objects.clear()
+    pytest_collection_finish()

@@ -34,7 +34,7 @@ def test_the_caller_stops_waiting_when_its_own_link_opens_too_late_for_the_reque
 
 
 @pytest.mark.slow
-def test_an_answered_request_is_freed_without_the_collector():
+def test_an_answered_request_is_freed_without_the_collector(earlier_objects):
     """A node freezes what has survived a slow collection, so a request in a cycle could stay for ever."""
     scene = Scene(nodes=2)
     gc.collect()
@@ -43,6 +43,7 @@ def test_an_answered_request_is_freed_without_the_collector():
         scene.node(0).operations.rpc.make(BEGIN.to([scene.process(1).me], (b"key", False)), lambda *_: None)
         scene.ask(0, "PING")
         scene.run(0.1)
-        assert not [each for each in gc.get_objects() if type(each) is RpcRequest and each.name == BEGIN.name]
+        requests = [each for each in gc.get_objects() if type(each) is RpcRequest and each.name == BEGIN.name]
+        assert {id(each) for each in requests} <= set(map(id, earlier_objects))
     finally:
         gc.enable()

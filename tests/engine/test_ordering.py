@@ -162,6 +162,7 @@ def test_a_command_that_has_waited_for_a_leader_does_not_get_its_whole_time_agai
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("earlier_objects")
 def test_clients_and_their_commands_leave_no_reference_cycles() -> None:
     """A node never frees cycles of frozen objects (see `server.collector`).
 
@@ -186,8 +187,6 @@ def test_clients_and_their_commands_leave_no_reference_cycles() -> None:
     waiting.ask(*lines, script)
     # While a client waits, the leader splits joined calls.
     waiting.post("BLPOP {n}l 0")
-    gc.unfreeze()
-    gc.collect()
     try:
         for delay_s in (0.001, 30.0):
             world.slow_s = {(1, 0): delay_s, (2, 0): delay_s}

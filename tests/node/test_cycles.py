@@ -36,13 +36,12 @@ def leading_to_cycles(garbage):
     return left.values()
 
 
+@pytest.mark.usefixtures("earlier_objects")
 @pytest.mark.parametrize("seed", [2, 3])
 def test_nothing_that_a_node_drops_needs_the_collector(monkeypatch, seed):
     keep_alive(monkeypatch, Process, "__init__")
     keep_alive(monkeypatch, Startup, "build_node")
     keep_alive(monkeypatch, SectionCache, "connect")
-    while gc.collect():
-        pass
     gc.set_debug(gc.DEBUG_SAVEALL)
     try:
         play(draw_mixed(seed))
