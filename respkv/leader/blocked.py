@@ -62,7 +62,7 @@ from respkv.leader.offers import Offers
 from respkv.leader.reservations import Reservations
 from respkv.leader.wait_list import Waiter, WaitList
 from respkv.leader.waits import Wait, decode_wait
-from respkv.resp.writer import NULL_2, integer
+from respkv.resp.writer import NULL_2
 from respkv.transport.turn import Turn
 from respkv.versions.records import LIST, STREAM
 
@@ -195,10 +195,11 @@ class BlockedCommands:
         if job.words[0] in {INSIDE, BARRIER} or not (reserved or held_keys):
             return False
         if len(job.keys) == 1 and job.keys[0] not in held_keys and self._offers.are_shared(job.keys[0]):
-            if self._offers.is_push_behind(job.words) and self._waits.has(job.keys[0]):
+            key = job.keys[0]
+            if self._offers.is_push_behind(job.words) and self._waits.has(key) and self._offers.spare_count(key) == 0:
                 return False
             if job.words[0] == WAIT:
-                wait, key = decode_wait(job.words[1]), job.keys[0]
+                wait = decode_wait(job.words[1])
                 if self._is_behind_offers(wait, key):
                     self._after_nothing(job, wait)
                     return True
@@ -283,7 +284,7 @@ class BlockedCommands:
     def after(self, job: Job) -> list[Job]:
         """Handle a command that has just run: block it if it is a wait that has found nothing.
 
-        Otherwise serve the waits that it has unblocked, and return them.
+        Otherwise serve the waits that it has unblocked. Returns the further jobs that end with its batch.
         """
         self._follow_claims(job)
         if job.words[0] == WAIT and job.reply in NOTHING:
@@ -304,7 +305,7 @@ class BlockedCommands:
                 served += self._end_held_wait(token)
             served += self._run_early_takes(job.keys[0])
         elif job.reply.startswith(b":") and self._offers.is_push_behind(job.words):
-            job.reply = integer(max(self._offers.spare_count(job.keys[0]), len(job.words) - 2))
+            served.append(self._offers.delay_reply(job))
         if job.words[0] == ISOLATE and job.words[-1] in {BUSY, BUSY_FUNCTION}:
             # The commands that are already held get -BUSY too.
             self._is_released = True
@@ -313,6 +314,7 @@ class BlockedCommands:
             if key not in self._collecting:
                 ready += self._serve_pops(key, served)
                 self._serve_readers(key, served)
+        self._offers.count_ahead(job.keys[0])
         return served
 
     def _after_nothing(self, job: Job, wait: Wait) -> None:
@@ -509,7 +511,7 @@ class BlockedCommands:
                 sorted([job for job in held if job.words[0] == WAIT], key=lambda job: decode_wait(job.words[1]).since)
             )
             self._resume([next(waits) if job.words[0] == WAIT else job for job in held])
-        has_waits = bool(self._waits or self._held or self._collecting) or self._offers.has_early_takes()
+        has_waits = bool(self._waits or self._held or self._collecting) or self._offers.has_waiting()
         self._reservations.follow(has_waits=has_waits)
 
     # --- time
@@ -541,7 +543,7 @@ class BlockedCommands:
             self._held_due = max(min([job.write_by for job in self._held], default=math.inf), now + LOOK_S)
         freed.update(self._release(lambda token, until: until <= now or token in lost))
         self._run_again_on(freed)
-        if self._offers.has_early_takes():
+        if self._offers.has_waiting():
             self._resume(self._offers.expire())
         for waiting in self._waits.overdue(now):
             self._time_out(waiting)

@@ -10,9 +10,10 @@ Rule 2: A list has no more offers than elements.
 Rule 3: Takes run in the order of the offers, so the oldest client gets the first element. An earlier offer can stay
 open for longer than a request may take. So a waiting take ends with AGAIN after `REPEAT_S`, keeps its offer, and is
 retried.
-Rule 4: A push at the other end runs during the reservation if further clients wait for the list. The length in its
-reply excludes the offered elements, which those clients get if an offer is declined. New waits can begin during the
-reservation too. Any other command is held, and so is each command behind a held one.
+Rule 4: A push at the other end runs during the reservation if all elements are offered and further clients wait for the
+list. Its reply waits until the elements ahead of it are taken or their offers have ended, and counts those that are
+left. New waits can begin during the reservation too. Any other command is held, and so is each command behind a held
+one.
 Rule 5: An offer may be declined. So a non-blocking probe (see `engine.plans.probes`) treats a list whose elements are
 all offered as empty only if older clients wait there. Otherwise its client might pop from a later key while this list
 has an element.
@@ -28,6 +29,7 @@ from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.internal_names import AGAIN
 from respkv.leader.jobs import Job
 from respkv.leader.reservations import Reservations
+from respkv.resp.writer import integer
 from respkv.transport.turn import Turn
 from respkv.versions.records import LIST, is_visible, kind_of
 
@@ -37,11 +39,46 @@ FROM_RIGHT: Final = b"/from-right"
 OFFERS_MAX: Final = 64
 """The most offers of one list. A command that is held waits for all of them."""
 REPEAT_S: Final = 0.4
-"""How long a take waits for earlier offers before its node has to retry it."""
+"""How long a take waits for earlier offers before its node has to retry it, and a push before it replies."""
+
+
+class _Push(Job):
+    """Stands for a push in its batch, and replies once the write has its quorum and the length is known (rule 4)."""
+
+    __slots__ = ("_is_counted", "_is_written", "_push", "ahead_count", "behind_count", "until")
+
+    def __init__(self, push: Job, *, ahead_count: int, until: float) -> None:
+        super().__init__(
+            push.run, push.words, push.keys, is_write=True, is_blind=False, resp=push.resp, quorum=push.quorum
+        )
+        self.partition, self.events = push.partition, push.events
+        self.reply, push.reply = push.reply, b""
+        self._push = push
+        self._is_counted = self._is_written = False
+        self.ahead_count = ahead_count
+        """The elements that were pushed earlier and are still in the list."""
+        self.behind_count = 0
+        """The elements of this push and of later ones."""
+        self.until = until
+
+    def finish(self) -> None:
+        self._is_written = True
+        self._reply_if_ready()
+
+    def end_counting(self) -> None:
+        self._is_counted = True
+        self._reply_if_ready()
+
+    def _reply_if_ready(self) -> None:
+        if self._is_written and self._is_counted:
+            has_failed = self.reply.startswith(b"-")
+            self._push.reply = self.reply if has_failed else integer(self.ahead_count + len(self.words) - 2)
+            self._push.last = self.last
+            self._push.finish()
 
 
 class Offers:
-    """The rules for shared reservations, and the takes that wait for earlier offers to end."""
+    """The rules for shared reservations, and the takes and pushes that wait for earlier offers to end."""
 
     def __init__(self, *, turn: Turn, keyspace: Keyspace, reservations: Reservations) -> None:
         self._turn = turn
@@ -49,9 +86,12 @@ class Offers:
         self._reservations = reservations
         self._early: dict[bytes, tuple[Job, float]] = {}
         """By token: a take, and until when it waits for earlier offers."""
+        self._pushes: dict[bytes, list[_Push]] = {}
+        """By key, oldest first: the pushes whose lengths depend on open offers. `OFFERS_MAX` limits their number."""
 
-    def has_early_takes(self) -> bool:
-        return len(self._early) > 0
+    def has_waiting(self) -> bool:
+        """Return whether a take or a push waits for offers."""
+        return len(self._early) > 0 or len(self._pushes) > 0
 
     def are_shared(self, key: bytes) -> bool:
         """Return whether the reservations of a key are offers that others can join."""
@@ -94,6 +134,37 @@ class Offers:
         elements = LIST_KIND.for_reading(keyspace.store.open(partition, key), keyspace.now_ms)
         return 0 if elements is None else len(elements.cells)
 
+    # --- the replies of pushes (rule 4)
+
+    def delay_reply(self, push: Job) -> Job:
+        """Take the reply of a push that has run behind offers. Returns the job that replaces it in its batch."""
+        key, count = push.keys[0], len(push.words) - 2
+        delayed = _Push(push, ahead_count=self._length(key) - count, until=self._wait_until(push))
+        pushes = self._pushes.setdefault(key, [])
+        pushes.append(delayed)
+        for each in pushes:
+            each.behind_count += count
+        return delayed
+
+    def count_ahead(self, key: bytes) -> None:
+        """Update the pushes of a key after a command on it, and reply to those whose lengths are known now."""
+        if key in self._pushes:
+            length = self._length(key)
+            for push in self._pushes[key]:
+                push.ahead_count = min(max(length - push.behind_count, 0), push.ahead_count)
+            self._end_counting(key)
+
+    def _end_counting(self, key: bytes) -> None:
+        pushes, is_offered = self._pushes[key], self.are_shared(key)
+        while pushes and not (is_offered and pushes[0].ahead_count > 0 and self._turn.now < pushes[0].until):
+            pushes.pop(0).end_counting()
+        if not pushes:
+            del self._pushes[key]
+
+    def _wait_until(self, job: Job) -> float:
+        now = self._turn.now
+        return now + min(REPEAT_S, (job.write_by - now) / 2)
+
     # --- the order of takes (rule 3)
 
     def holds(self, take: Job) -> bool:
@@ -101,8 +172,7 @@ class Offers:
         token = take.words[2]
         if token in self._early or not self._is_early(take):
             return False
-        now = self._turn.now
-        self._early[token] = take, now + min(REPEAT_S, (take.write_by - now) / 2)
+        self._early[token] = take, self._wait_until(take)
         # This offer must outlast the earlier ones, which may have been made at the same moment.
         self._reservations.extend(take.words[1], token, until=take.write_by)
         return True
@@ -120,10 +190,14 @@ class Offers:
         due = math.inf
         for _, until in self._early.values():
             due = min(due, until)
+        for pushes in self._pushes.values():
+            due = min(due, pushes[0].until)
         return due
 
     def expire(self) -> list[Job]:
-        """Reply AGAIN to takes that have waited too long. Remove and return those whose earlier offers timed out."""
+        """Reply to the pushes and takes that have waited too long. Return the takes whose earlier offers timed out."""
+        for key in list(self._pushes):
+            self._end_counting(key)
         ready: list[Job] = []
         for token, (take, until) in list(self._early.items()):
             if not self._is_early(take):

@@ -9,7 +9,7 @@ from string import ascii_lowercase
 import pytest
 
 from respkv.leader.jobs import Job
-from respkv.leader.offers import OFFERS_MAX, Offers
+from respkv.leader.offers import OFFERS_MAX, REPEAT_S, Offers
 from respkv.leader.runner import CommandRunner
 from respkv.node import turns
 from respkv.simulation.seeds import draw
@@ -82,9 +82,10 @@ def test_pushes_at_the_other_end_run_during_offers_while_further_clients_wait() 
     queues = Queues()
     workers = queues.workers(1, 1, 1)
     queues.world.slow_s[1, 0] = 0.2
-    began = queues.world.now
-    assert queues.producer.ask(*[f"LPUSH {queues.high} {number}" for number in range(3)]) == b":1\r\n" * 3
-    assert queues.world.now - began < 0.1
+    queues.producer.post(*[f"LPUSH {queues.high} {number}" for number in range(3)])
+    queues.world.run(0.1)
+    assert queues.offers_count() == 3
+    assert queues.producer.replies(3) == b":1\r\n" * 3
     assert queues.producer.ask(f"LPUSH {queues.high} 3") == b":1\r\n"
     assert elements(workers) == [0, 1, 2]
 
@@ -96,6 +97,27 @@ def test_a_push_counts_an_element_whose_offer_is_declined() -> None:
     assert queues.producer.ask(f"LPUSH {queues.high} 0") == b":1\r\n"
     assert queues.producer.ask(f"LPUSH {queues.low} 1", f"LPUSH {queues.low} 2") == b":1\r\n:2\r\n"
     assert elements(workers) == [0]
+
+
+@pytest.mark.parametrize(("declining_count", "lengths"), [(1, [1, 1, 1, 2]), (2, [1, 1, 2, 3]), (3, [1, 2, 3, 4])])
+def test_pushes_count_the_elements_that_several_clients_decline(declining_count: int, lengths: list[int]) -> None:
+    queues = Queues()
+    queues.workers(1, 1, 1)
+    queues.world.slow_s[1, 0] = queues.world.slow_s[1, 2] = 0.1
+    queues.producer.ask(f"LPUSH {queues.high}" + " 0" * declining_count)
+    replies = queues.producer.ask(*[f"LPUSH {queues.low} {number}" for number in range(4)])
+    assert replies == b"".join(b":%d\r\n" % length for length in lengths)
+    assert queues.producer.ask(f"LLEN {queues.low}") == b":%d\r\n" % (1 + declining_count)
+    queues.assert_at_rest()
+
+
+def test_a_push_counts_an_element_that_a_silent_node_does_not_take() -> None:
+    queues = Queues(request_timeout="4000")
+    queues.workers(1, 1)
+    queues.world.processes[1].is_alive = False
+    queues.producer.post(f"LPUSH {queues.high} 0", f"LPUSH {queues.high} 1 2")
+    queues.world.run(REPEAT_S + 0.05)
+    assert queues.producer.take() == b":1\r\n:3\r\n"
 
 
 @pytest.mark.parametrize("push", ["RPUSH %s 1", "LINSERT %s AFTER 0 1"])
