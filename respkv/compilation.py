@@ -67,7 +67,7 @@ _HOT_BY_PACKAGE: Final = {
     "backup": "rows replay export",
     "pubsub": "subscriptions messages tracking",
     "keyspace": "host strings hashes copying keyspace key_changes undo events limits resets endings room usage sample "
-    "rules actor field_values document_texts",
+    "rules losses actor field_values document_texts",
     "search.cluster": "documents slices local_index indexes coverage server queries",
     "linearizable": "leadership majority_read",
     "leader": "host reservations script_cache jobs summaries batching runner executor notifications takeovers "

@@ -27,9 +27,13 @@ class KeyStatistics:
         self.misses_total = 0
         self.expired_fields_total = 0
         """Fields of hashes that this node has removed as their leader, because they had expired."""
+        self.late_entries_skipped_total = 0
+        self.deletions_without_receipts_total = 0
+        """What two limits have dropped (see `keyspace.losses`)."""
 
     def reset(self) -> None:
         self.hits_total = self.misses_total = self.expired_fields_total = 0
+        self.late_entries_skipped_total = self.deletions_without_receipts_total = 0
 
 
 class LatencyHistogram:

@@ -123,6 +123,7 @@ class Collection(Parts):
         "bytes",
         "expiry",
         "gone",
+        "lacks_receipts",
         "pinned_bytes",
         "shed",
         "unstored_bytes",
@@ -140,6 +141,8 @@ class Collection(Parts):
 
         Some of these writes may have arrived since. `forget_seen_removals` prunes them.
         """
+        self.lacks_receipts = False
+        """Whether a limit has kept the current command from leaving receipts that may be needed."""
         self._changing = b""
         """The actor that has changed this copy since the last delta, or empty."""
         self._after = 0
@@ -288,10 +291,14 @@ class Collection(Parts):
         """Return whether `actor` must delete the key with `remove_each` instead of `clear`. This may read all cells."""
         if RECEIPTS in self.parts:
             return True
+        return any(has_other_totals(part.cells, actor) for part in self.parts_with_other_totals(actor))
+
+    def parts_with_other_totals(self, actor: bytes) -> list[Part]:
+        """Return the parts in which other actors may have totals. This reads no cells."""
         intervals = self.context.intervals
         if len(intervals) == 1 and actor in intervals and self.context.floor == NO_FLOOR:
-            return False
-        return any(has_receipts(kind) and has_other_totals(part.cells, actor) for kind, part in self.parts.items())
+            return []
+        return [part for kind, part in self.parts.items() if has_receipts(kind)]
 
     def remove_each(self, version: bytes) -> None:
         """Remove all elements one by one, and write receipts. Unlike with `clear`, the delta omits older receipts."""
@@ -313,8 +320,12 @@ class Collection(Parts):
         for kind, part in list(self.parts.items()):
             reset, part.reset = part.reset, None
             for name, total in reset or ():
-                may_continue = total[ACTOR_AT:VERSION_BYTES] != self._changing
-                self.receipts().write(kind, name, total, may_continue=may_continue)
+                self.leave_receipt(kind, name, total, may_continue=total[ACTOR_AT:VERSION_BYTES] != self._changing)
+
+    def leave_receipt(self, kind: int, name: bytes, total: bytes, *, may_continue: bool) -> None:
+        """Write the receipt for one removed total (see `Receipts.write`)."""
+        if not self.receipts().write(kind, name, total, may_continue=may_continue):
+            self.lacks_receipts = True
 
     def receipts(self) -> Receipts:
         """Return the part with the receipts, for writing in the current change."""

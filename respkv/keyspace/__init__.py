@@ -10,6 +10,7 @@
 `rules`        say how keys are changed, depending on which other nodes may write them.
 `endings`      decides how expired collections end while there are several regions.
 `resets`       decides when a removal of numbers leaves receipts.
+`losses`       counts and logs what the limits on receipts and on late stream entries have dropped.
 `undo`         measures what a script or a transaction has changed, and can take it back.
 `patches`      are the changes that a long script has made in copies of keys.
 `events`       defines what commands publish.

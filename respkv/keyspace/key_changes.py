@@ -15,6 +15,7 @@ from respkv.datatypes.kinds.base import Kind, P
 from respkv.errors import WrongTypeError
 from respkv.keyspace.actor import LocalActor
 from respkv.keyspace.events import Event, Message
+from respkv.keyspace.losses import Losses
 from respkv.keyspace.rules import Rules
 from respkv.keyspace.undo import Undo
 from respkv.metrics import KeyStatistics
@@ -54,6 +55,7 @@ class KeyChanges:
     ) -> None:
         self.store, self.clock, self._turn, self.local_actor = store, clock, turn, local_actor
         self.statistics = statistics
+        self._losses = Losses(turn, statistics)
         self.rules = rules
         """The rules for the keys that commands use now. A rehearsal has its own."""
         self._rules_outside_rehearsals = rules
@@ -266,7 +268,7 @@ class KeyChanges:
         part = self._part
         if part is not None:
             self._part = None
-            if not part.cells or part.reset is not None:
+            if not part.cells or part.reset is not None or part.lost_count:
                 self._changed.append((self.partition(self._key), self._key, self.collections[self._key]))
         if self._changed:
             self._end_changes()
@@ -274,6 +276,7 @@ class KeyChanges:
     def _end_changes(self) -> None:
         for partition, key, collection in self._changed:
             self.rules.resets.end_command(collection)
+            self._losses.take_from(key, collection)
             kind = collection.kind()
             if not kind and collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER:
                 collection.set_expiry(self.next_version(partition, ABSENT), FOREVER)

@@ -51,6 +51,12 @@ class Resets:
     def _leaves_receipts(self, collection: Collection, version: bytes) -> bool:
         count = sum([len(part) for kind, part in collection.parts.items() if kind in KINDS.visible])
         is_small = count <= sections.CELLS_MAX or (count <= CELLS_MAX and self.expects_other_leaders())
+        if (
+            count > CELLS_MAX
+            and self.expects_other_leaders()
+            and collection.parts_with_other_totals(version[ACTOR_AT:])
+        ):
+            collection.lacks_receipts = True
         return is_small and collection.needs_receipts(version[ACTOR_AT:]) and self._want_receipts()
 
     def end_command(self, collection: Collection) -> None:
@@ -85,4 +91,4 @@ class Resets:
                         part.change(name, without(cell, known))
                     for total in entries_of(seen.parts[kind].cells[name])[1]:
                         # This leader may have continued its own total, too.
-                        collection.receipts().write(kind, name, total, may_continue=True)
+                        collection.leave_receipt(kind, name, total, may_continue=True)

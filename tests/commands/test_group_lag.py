@@ -1,4 +1,4 @@
-"""A consumer group has never read more entries than were added, so its lag is never negative."""
+"""The lag of a consumer group is never negative, and it is 0 once the group has read everything."""
 
 from __future__ import annotations
 
@@ -8,8 +8,10 @@ from typing import Any
 import pytest
 
 from respkv.datatypes.rdb.encoding import FOOTER_BYTES, sealed
+from respkv.datatypes.types import consumer_groups
 from tests.support.beside_redis import compare, decoded
 from tests.support.keyspace_alone import Leader
+from tests.support.leaders import Peer, exchange
 from tests.support.stock import StockConnection
 
 THREE_ENTRIES = ("XADD k 1-0 f v", "XADD k 2-0 f v", "XADD k 3-0 f v")
@@ -31,6 +33,41 @@ def test_entriesread_is_limited_as_in_redis(stock_8: Path, last_id: str, count: 
     lines = [f"XGROUP CREATE k early {start} MKSTREAM", "XINFO GROUPS k", "DEL k", *THREE_ENTRIES]
     lines += [f"XGROUP CREATE k g {start}", "XGROUP CREATE k h 0", f"XGROUP SETID k h {start}", "XINFO GROUPS k"]
     compare(stock_8, [line.encode().split() for line in (*lines, "XADD k 4-0 f v", "XINFO GROUPS k")], resp=2)
+
+
+READ_ALL = "XREADGROUP GROUP g c STREAMS k >"
+
+
+@pytest.mark.stock("redis-8")
+@pytest.mark.parametrize("deleted", ["1-0", "2-0", "3-0", "4-0", "5-0", "2-0 4-0"])
+def test_deleted_entries_count_as_in_redis(stock_8: Path, deleted: str) -> None:
+    step = ["XREADGROUP GROUP g c COUNT 1 STREAMS k >", "XINFO GROUPS k"]
+    lines = [*THREE_ENTRIES, "XADD k 4-0 f v", "XADD k 5-0 f v", "XGROUP CREATE k g 0", *step, f"XDEL k {deleted}"]
+    lines += [*step * 4, "XADD k 6-0 f v", *step]
+    compare(stock_8, [line.encode().split() for line in lines], resp=2)
+
+
+def test_a_stored_count_that_is_too_low_is_corrected_by_reading_everything() -> None:
+    leader = Leader()
+    assert after(leader, *THREE_ENTRIES, "XDEL k 2-0", "XGROUP CREATE k g 3-0 ENTRIESREAD 2") == (2, 1)
+    assert after(leader, "XADD k 4-0 f v", READ_ALL) == (4, 0)
+
+
+@pytest.mark.parametrize(("searched_max", "skipped_count"), [(100, 0), (21, 2), (10, 3)])
+def test_late_entries_beyond_the_limit_are_counted_and_logged(monkeypatch, searched_max, skipped_count) -> None:
+    monkeypatch.setattr(consumer_groups, "SEARCHED_MAX", searched_max)
+    near, far = Peer(1), Peer(2)
+    near.do("XGROUP CREATE k g 0 MKSTREAM")
+    exchange(near, far)
+    far.do(*THREE_ENTRIES)
+    near.do(*[f"XADD k {number}-0 f v" for number in range(10, 30)], READ_ALL)
+    exchange(near, far)
+    delivered = decoded(near(*READ_ALL.split()))
+    assert len(delivered[0][1] if delivered else ()) == 3 - skipped_count
+    assert after(near, READ_ALL) == (23, 0)
+    assert near.db.statistics.late_entries_skipped_total == skipped_count
+    expected = f"a consumer group of the key 'k' in database 0 has skipped up to {skipped_count} entries"
+    assert [text.split(",")[0] for _, text in near.turn.events] == [expected] * bool(skipped_count)
 
 
 def test_a_count_that_was_too_high_is_corrected_by_reading() -> None:

@@ -286,9 +286,11 @@ def test_receipts_have_limits(monkeypatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 4)
     monkeypatch.setattr(resets, "CELLS_MAX", 20)
     monkeypatch.setattr(receipts, "RECEIPTS_MAX", 15)
-    for count, expected in ((10, 10), (20, 15), (21, 0)):
+    for count, expected in ((10, 10), (15, 15), (20, 15), (21, 0)):
         _, second = after_a_cut([f"HINCRBY k {number} 1" for number in range(count)], [], ["DEL k"])
         assert second.receipts_count() == expected
+        warnings = [text for _, text in second.turn.events if "the key 'k' in database 0" in text]
+        assert second.db.statistics.deletions_without_receipts_total == len(warnings) == (expected < count)
         assert is_reapable(second.whole()[1])
         assert not holds_value(second.whole()[1])
 

@@ -49,6 +49,16 @@ COUNTERS: Final = (
     Field("respkv_read_repairs", "Keys that reads found to differ, and repaired.", ("respkv_read_repairs",)),
     Field("respkv_keys_repaired", "Keys repaired after comparing hash trees.", ("respkv_keys_repaired",)),
     Field("respkv_collection_merges", "Collections merged with another copy.", ("respkv_collection_merges",)),
+    Field(
+        "respkv_late_entries_skipped",
+        "Stream entries that arrived too late for a consumer group to get them. An upper bound.",
+        ("respkv_late_entries_skipped",),
+    ),
+    Field(
+        "respkv_deletions_without_receipts",
+        "Deletions beyond the limit on receipts, after which increments of another leader can return.",
+        ("respkv_deletions_without_receipts",),
+    ),
     Field("respkv_hints_stored", "Hints stored for other nodes.", ("respkv_hints_stored",)),
     Field("respkv_hints_delivered", "Hints delivered to their nodes.", ("respkv_hints_delivered",)),
     Field("respkv_hints_dropped", "Hints dropped before delivery.", ("respkv_hints_dropped",)),

@@ -47,6 +47,8 @@ def _respkv(context: Context) -> Fields:
         "keys_with_siblings": sum(store.key_counts.conflicted),
         "siblings_refused": coordinator.local_actor.refused_total,
         "collection_merges": store.merges_total,
+        "late_entries_skipped": coordinator.statistics.keys.late_entries_skipped_total,
+        "deletions_without_receipts": coordinator.statistics.keys.deletions_without_receipts_total,
         "leader_caught_up": context.executor.caught_up_total,
         "loads_waiting": len(coordinator.load_queue),
         "loads_waiting_keys": coordinator.load_queue.keys_waiting,

@@ -61,7 +61,7 @@ class Changes:
 class Part:
     """The elements of one type."""
 
-    __slots__ = ("cells", "context", "kind", "numbers", "receipts", "reset", "touched", "version")
+    __slots__ = ("cells", "context", "kind", "lost_count", "numbers", "receipts", "reset", "touched", "version")
 
     def __init__(self, cells: Cells) -> None:
         self.cells = cells
@@ -71,6 +71,8 @@ class Part:
         """The receipts of the key, if it has any. Set with `kind` and `numbers` by `use_receipts`."""
         self.reset: list[tuple[bytes, bytes]] | None = None
         """(name, total) for each total that the current command has removed, and that may need a receipt."""
+        self.lost_count = 0
+        """The late entries that the current command has made a consumer group skip. Only streams have any."""
         self.touched = Changes()
         """The leader's changes since the last delta."""
         self.version = b""

@@ -19,6 +19,7 @@ other for ever.
 Rule 4: A group's read count must not exceed the number of added entries, or its lag would be negative. XSETID, a wrong
 ENTRIESREAD, and removals on both sides of a network partition can leave a higher count. Then all entries up to the
 group's last ID count as read.
+Rule 5: Removed entries that a group never got count as read once it has passed them, so that its lag returns to 0.
 """
 
 from __future__ import annotations
@@ -41,8 +42,9 @@ UNKNOWN: Final = -1
 
 It is also the `active_ms` of a consumer that has never received an entry.
 """
-SEARCHED_MAX: Final = 50_000
-"""How many entries before the last delivered one are searched for late ones. That takes about 20 milliseconds."""
+SEARCHED_MAX = 50_000
+"""How many entries before the last delivered one are searched for late ones. That takes about 20 milliseconds. It is
+not `Final`, because tests change it."""
 SHORT_SEARCH_MAX: Final = 256
 """A search through up to this many entries is cheap enough to repeat."""
 DELIVERIES_MAX: Final = 2**63 - 1
@@ -174,10 +176,29 @@ class Group:
         missed, position = list(self._missed_ids(stream.context)), self.position()
         for entry_id in missed:
             self.put_late(entry_id)
-        if missed or is_long:
-            self._move(position.last_id, position.read_count)
+        skipped_count = self._skipped_count(position)
+        stream.lost_count += skipped_count
+        if missed or is_long or skipped_count:
+            read_count = position.read_count
+            self._move(position.last_id, UNKNOWN if read_count == UNKNOWN else read_count + skipped_count)
         else:
             stream.note_searched(cell_name, position.last_id)
+
+    def _skipped_count(self, position: Position) -> int:
+        """Return at most how many late entries lie further back than `SEARCHED_MAX`. This reads none of them.
+
+        The count is exact if the group's read count is known, and no unread entry was removed.
+        """
+        stream = self.stream
+        start, end = stream.ranks(stream.first_unsearched(GROUP + self.name), position.last_id)
+        stop = end - SEARCHED_MAX
+        if stop <= start:
+            return 0
+        count = stream.count_written_after(stream.context.common_stamp(position.seen), start=start, stop=stop)
+        if position.read_count == UNKNOWN:
+            return count
+        coming_count = len(stream.cells) - end + sum([1 for _ in self._cells(LATE)])
+        return max(min(count, stream.added_count() - position.read_count - coming_count), 0)
 
     def _may_have_missed(self, known: CausalContext) -> bool:
         cell = self.stream.cells.get(GROUP + self.name)
@@ -246,11 +267,14 @@ class Group:
         if (not count or len(found) < count) and self._has_after(last_id):
             deleted_id, first_id = self.stream.state().deleted_id, self._first_id()
             for entry_id, fields in self.stream.entries(last_id + b"\0", LAST_ID, count=count and count - len(found)):
-                is_counted = read_count != UNKNOWN and entry_id > deleted_id and last_id >= first_id
+                is_counted = read_count != UNKNOWN and last_id > deleted_id and last_id >= first_id
                 read_count = read_count + 1 if is_counted else self.distance(entry_id)
                 last_id = entry_id
                 found.append((entry_id, fields))
         if has_marks or found:
+            if last_id == self.stream.last_id() and self.stream.state().removed_count and not self._has_marks():
+                # Rule 5. Late entries may have been removed unread, and releases before 0.8.0 stored too low a count.
+                read_count = self.stream.added_count()
             self._move(last_id, self._checked(read_count, last_id))
         if is_pending:
             for entry_id, _ in found:

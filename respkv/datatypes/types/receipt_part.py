@@ -26,8 +26,8 @@ class Receipts(Part):
             part.follow_receipt(name[NAME_AT:])
         return old
 
-    def write(self, kind: int, name: bytes, total: bytes, *, may_continue: bool) -> None:
-        """Write the receipt for a removed total.
+    def write(self, kind: int, name: bytes, total: bytes, *, may_continue: bool) -> bool:
+        """Write the receipt for a removed total. Returns False if one is needed, but the key has too many.
 
         `may_continue` says that the total's actor may still add to it. If not, only an existing receipt is renewed.
         """
@@ -36,6 +36,9 @@ class Receipts(Part):
         if old and not may_continue:
             is_needed = applies_to(old, total)
         else:
-            is_needed = bool(old) or (may_continue and not is_sum(total) and len(self.cells) < receipts.RECEIPTS_MAX)
+            is_needed = bool(old) or (may_continue and not is_sum(total))
         if is_needed:
+            if not old and len(self.cells) >= receipts.RECEIPTS_MAX:
+                return False
             self.put(place, max(old, receipt_for(self.counting[kind].numbers, total)))
+        return True

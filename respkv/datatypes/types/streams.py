@@ -172,6 +172,14 @@ class Stream(OrderedPart):
                 for name in sorted(cells)[max(start - before, 0) : stop - before]:
                     yield name, cells[name]
 
+    def count_written_after(self, stamp: int, *, start: int, stop: int) -> int:
+        """Return how many cells `written_after` would yield, without reading them."""
+        count = 0
+        for before, unit in self.cells.units_in_ranks(start, stop):
+            if unit.may_have_stamps(after=stamp, last=STAMP_MAX):
+                count += min(before + unit.count, stop) - max(before, start)
+        return count
+
     def group_names(self) -> list[bytes]:
         """Return the names of the cells with positions of groups."""
         return [name for names, _ in self.cells.walk(left=True, start=GROUP, end=STATE + b"h") for name in names]
