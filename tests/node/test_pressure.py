@@ -315,3 +315,19 @@ def test_the_log_is_shorter_on_a_small_disk(room_mb: int, freezes: int) -> None:
     before = process.freezes_total
     assert [client("SET", "k", bytes([number]) * 100_000) for number in range(15)] == [b"OK"] * 15
     assert process.freezes_total - before == freezes
+
+
+def test_a_long_pipeline_that_has_waited_does_not_fill_memory_in_one_turn() -> None:
+    world = World(1, maxmemory="1mb", memtable_size="1mb")
+    process, writer, admin = world.processes[0], world.connect(), world.connect()
+    # A long pipeline widens the window of the connection.
+    writer.post(*["PING"] * 2000)
+    writer.replies(2000)
+    assert admin("CLIENT", "PAUSE", 10_000, "WRITE") == b"OK"
+    for number in range(200):
+        writer.begin("SET", f"k{number}", VALUE)
+    world.run(0.01)
+    with hanging_disk(process):
+        assert admin("CLIENT", "UNPAUSE") == b"OK"
+        world.run(0.1)
+        assert 0 < process.node.store.used_bytes - (1 << 20) - memory.HOLD_BYTES_MIN < 5 * len(VALUE)

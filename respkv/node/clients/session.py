@@ -44,6 +44,7 @@ from respkv.node.clients.shortcuts import Rights, is_usual
 from respkv.node.clients.transaction_pipelines import TransactionPipeline
 from respkv.resp.reader import RequestReader
 from respkv.resp.writer import OK, QUEUED
+from respkv.transport.bounds import bytes_in
 
 SET: Final = COMMANDS["SET"]
 GET: Final = COMMANDS["GET"]
@@ -53,6 +54,8 @@ PSETEX: Final = COMMANDS["PSETEX"]
 MULTI: Final = COMMANDS["MULTI"]
 EXEC: Final = COMMANDS["EXEC"]
 RESUMED_AT_ONCE: Final = 64
+RESUMED_BYTES_MAX: Final = 256 << 10
+"""With `maxmemory`, a turn begins about this much of a backlog, because writers are held only between turns."""
 LONG_COMMAND_WORDS: Final = 16
 WINDOW_START: Final = 16
 IN_FLIGHT_MAX: Final = 256
@@ -772,11 +775,20 @@ class Session(ScheduledClient):
         if self._postponed and not self._is_held:
             self._schedule.read_postponed(self, self._postponed)
         backlog, left = self.backlog, self._window
+        is_bounded = self.reader is not None and self._dispatcher.coordinator.store.residency.bounded
+        left_bytes = 0 if is_bounded and self in self._schedule.later else RESUMED_BYTES_MAX
         while backlog:
-            if left <= 0:
+            if left <= 0 or left_bytes <= 0:
                 self._schedule.later[self] = None
                 return
-            commands = [backlog.popleft() for _ in range(min(RESUMED_AT_ONCE, left, len(backlog)))]
+            commands: list[list[bytes]] = []
+            for _ in range(min(RESUMED_AT_ONCE, left, len(backlog))):
+                words = backlog.popleft()
+                commands.append(words)
+                if is_bounded:
+                    left_bytes -= bytes_in(words)
+                    if left_bytes <= 0:
+                        break
             begun = self.run(commands)
             left -= begun
             if begun < len(commands):
