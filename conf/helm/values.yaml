@@ -5,7 +5,7 @@
 fullnameOverride: ""
 
 # Values that a parent chart shares: imageRegistry (unless image.repository names one), imagePullSecrets, and
-# storageClass or defaultStorageClass (unless storage.className is set).
+# storageClass or defaultStorageClass (unless storage.className is set). Others, such as those of Rancher, are ignored.
 global: {}
 
 image:

@@ -96,6 +96,12 @@ def test_a_node_accepts_the_files_and_listens_on_the_ports_of_its_pod_and_of_the
 
 
 @needs_helm
+def test_the_global_values_of_rancher_and_fleet_are_ignored():
+    added = {"cattle": {"clusterId": "c-1"}, "systemDefaultRegistry": "", "fleet": {"clusterLabels": {"env": "prod"}}}
+    assert render({"global": added}) in MANIFEST.read_text()
+
+
+@needs_helm
 def test_the_values_of_an_earlier_release_render_the_same():
     """`helm upgrade --reuse-values` adds no defaults."""
     missing = {"quorumGuard": None, "global": None, "metrics": dict.fromkeys(("user", "existingSecret", "extraEnv"))}
@@ -298,7 +304,6 @@ def test_pods_are_replaced_only_if_their_files_change(change, replaced):
         ({"archive": {"url": "/archive"}}, "needs both archive.existingClaim"),
         ({"archive": {"url": "/data/archive", "existingClaim": "c"}}, "cannot be in /data"),
         ({"archive": {"existingSecret": "s3"}}, "need an archive.url"),
-        ({"global": {"redis": {"password": "x"}}}, "global.redis has no effect"),
         ({"global": {"storageClass": "Fast SSD"}}, "global.storageClass"),
         ({"global": {"imageRegistry": "https://mirror"}}, "global.imageRegistry"),
         ({"nodes": None}, "nodes"),

@@ -10,7 +10,7 @@
 {{- range $label := list "app" "app.kubernetes.io/name" "app.kubernetes.io/instance" }}
 {{- if hasKey $.Values.podLabels $label }}{{ fail (printf "podLabels cannot have %s: the chart sets it" $label) }}{{ end }}
 {{- end }}
-{{- include "respkv.checkGlobals" . }}
+{{- include "respkv.checkEnabled" . }}
 {{- include "respkv.checkImage" . }}
 {{- include "respkv.checkPods" . }}
 {{- include "respkv.checkSecret" .Values.secret }}
@@ -71,13 +71,7 @@
 {{- end }}
 {{- end }}
 
-{{/* Helm gives each subchart all the global values of its parent, also those that are meant for other charts. */}}
-{{- define "respkv.checkGlobals" -}}
-{{- if not (contains "/charts/" .Template.BasePath) }}
-{{- range $name, $_ := omit (.Values.global | default dict) "imageRegistry" "imagePullSecrets" "storageClass" "defaultStorageClass" }}
-{{- fail (printf "global.%s has no effect: the chart takes imageRegistry, imagePullSecrets, storageClass and defaultStorageClass" $name) }}
-{{- end }}
-{{- end }}
+{{- define "respkv.checkEnabled" -}}
 {{- if eq (toString .Values.enabled) "false" }}
 {{- fail "enabled: false only works in a parent chart, whose dependency needs a condition that names it" }}
 {{- end }}
