@@ -61,4 +61,8 @@ def _user_of(words: list[bytes], *, channels: bytes) -> tuple[str, User]:
         raise ClientError("should start with user keyword followed by the username")
     if b"#" in words[2:]:
         raise ClientError("A comment needs a line of its own")
-    return checked_name(words[1]), new_user(words[1], channels=channels).with_rules(words[2:], channels=channels)
+    name = checked_name(words[1])
+    # The rules would become a part of the name, which the log and `respkv status` show.
+    if ">" in name and not name.isprintable():
+        raise ClientError("The username runs into a password. Put plain spaces between the words")
+    return name, new_user(words[1], channels=channels).with_rules(words[2:], channels=channels, is_logged=True)

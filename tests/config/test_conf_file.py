@@ -140,7 +140,6 @@ def test_included_files_are_read_in_place() -> None:
     ("line", "reason"),
     [
         ("loglevel foo", "argument(s) must be one of the following: debug, verbose, notice, warning, nothing"),
-        ("foo", "Bad directive or wrong number of arguments"),
         ("maxmemroy", "Bad directive or wrong number of arguments. Did you mean maxmemory?"),
         ("archive_url", "Bad directive or wrong number of arguments. Did you mean archive-url?"),
         ("port", "wrong number of arguments"),
@@ -195,6 +194,36 @@ def test_errors_do_not_show_a_password() -> None:
         assert "at least 16 characters" in answer
     for answer in (refused("--requirepas", "hush"), refused("a.conf", read=folder(a_conf="requirepas hush"))):
         assert ">>> 'requirepas (hidden)'" in answer
+
+
+@pytest.mark.parametrize("blank", ["\u00a0", "\u2003", "\u200b", "\ufeff", "\udca0", "\0", "\v", "=", ":", "", "\n"])
+@pytest.mark.parametrize(
+    "line", ["requirepass hush", "MASTERAUTH hush", "requirepas hush", "cluster-secret hush", "user a on >hush ~*"]
+)
+def test_no_error_shows_a_password_whatever_separates_the_words(line: str, blank: str) -> None:
+    answer = refused("a.conf", read=folder(a_conf=line.replace(" ", blank) + "\nport none"))
+    assert "a.conf, at line" in answer
+    assert "hush" not in answer
+
+
+@pytest.mark.parametrize(
+    ("text", "shown", "reason"),
+    [
+        ("requirepass\u00a0hush", "requirepass (hidden)", "U+00A0 NO-BREAK SPACE"),
+        ("\udca0requirepass hush", "(hidden)", "the byte 0xA0, which is not UTF-8"),
+        ("requirepass hush".encode("utf-16-le").decode(), "r (hidden)", "U+0000"),
+        ("bind ::1\rrequirepass hush", "bind (hidden)", "not with the character U+000D"),
+        ("dir /a\u2028user a on >hush", "dir (hidden)", "U+2028 LINE SEPARATOR"),
+        ("port 1 requirepass hush", "port (hidden)", "wrong number of arguments"),
+        ("hush-hush", "(hidden)", "Bad directive"),
+        ('hush hush"', "(hidden)", "Unbalanced quotes"),
+    ],
+)
+def test_a_garbled_line_is_explained_without_its_password(text: str, shown: str, reason: str) -> None:
+    _, line, explanation = refused("a.conf", read=folder(a_conf=text)).split("\n")
+    assert line == f">>> '{shown}'"
+    assert reason in explanation
+    assert "hush" not in explanation
 
 
 def test_impossible_combinations_name_a_line() -> None:

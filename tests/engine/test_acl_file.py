@@ -119,3 +119,23 @@ def test_acl_pubsub_default_decides_the_channels_of_new_users_and_selectors() ->
         0 ACL SETUSER old reset +publish | ACL DRYRUN old publish b x -> OK OK
         """,
     )
+
+
+@pytest.mark.parametrize(
+    ("line", "reason"),
+    [
+        ("user a on\u00a0>hush", "modifier number 1: Syntax error"),
+        ("user a on >top hush", "modifier number 3: Syntax error"),
+        ('user a on ">hush"', "modifier number 2: Syntax error"),
+        ("user a +get\udca0>hush", ">(redacted)': Unknown command"),
+        ("user a +get\u200b#hush", "#(redacted)': Unknown command"),
+        ("user a (+get\u00a0>hush", "starting at '(+get\u00a0>(redacted)'"),
+        ("user a\u00a0on\u00a0>hush", "The username runs into a password"),
+        ("user\u00a0a\u00a0on\u00a0>hush", "should start with user keyword"),
+    ],
+)
+def test_no_error_shows_a_password(line: str, reason: str) -> None:
+    with pytest.raises(ClientError) as caught:
+        read_file(line, source="f")
+    assert reason in str(caught.value)
+    assert "hush" not in str(caught.value)
