@@ -32,7 +32,7 @@ from typing import Final, Generic, TypeVar
 
 import trio
 
-from respkv.errors import DamageError
+from respkv.errors import DamageError, StorageError
 from respkv.node.turns import (
     FLUSHED_ROOTS,
     LOADED,
@@ -144,6 +144,8 @@ class Disk:
         """
         self._log = log
         self._tables = tables
+        self.has_abandoned_tables = False
+        """Whether `close` could not sync the log. This process must not open the directory again then."""
         self._directory = directory
         self._post = post
         self._post_from_thread = post_from_thread
@@ -245,6 +247,13 @@ class Disk:
         """Sync and close everything, after `run` has ended. Raises StorageError if the disk has failed."""
         try:
             self._log.sync()
+        except StorageError:
+            # A flush would make rows durable whose log records may be lost, and so keep half of a command.
+            self._tables.abandon()
+            self.has_abandoned_tables = True
+            self._log.close()
+            raise
+        try:
             # A node that stops does not wait for the task that deletes the log behind its last freeze.
             if self._drops_below:
                 self._log.drop_below(self._drops_below)

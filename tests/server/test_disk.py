@@ -423,6 +423,21 @@ async def test_obey_raises_the_error_of_a_failed_write(tmp_path: Path) -> None:
             run.obey(log=[(1, b"y")])
 
 
+@pytest.mark.parametrize("is_synced", [True, False])
+async def test_closing_flushes_the_tables_only_if_the_log_is_synced(tmp_path: Path, *, is_synced: bool) -> None:
+    pipe = os.pipe()
+    async with running(tmp_path) as run:
+        if not is_synced:
+            os.dup2(pipe[1], run.log._segment.descriptor)
+        run.log.append_all([(1, b"RENAME old new")])
+        assert run.tables.write([(1, b"old", None)])
+    # Freeing RocksDB would flush it, too.
+    del run.tables._rocksdb
+    assert len(list(await trio.Path(tmp_path).glob("tables/*.sst"))) == int(is_synced)
+    for descriptor in pipe:
+        os.close(descriptor)
+
+
 async def test_failed_sync_ends_the_disk_without_a_report(tmp_path: Path) -> None:
     inboxes = []
 

@@ -19,11 +19,13 @@ These properties of rocksdict 0.3.29 were measured. They decide which thread may
 - When a database is opened again, options are ignored unless they are also given for the column family.
 - A step of an iterator passes deleted rows at about a microsecond each. With a limit on skipped rows it fails
   with "Result incomplete", and does not report how far it got.
+- `close` flushes the write buffers, and so does freeing the object. No option of rocksdict turns that off.
 - Without raw mode rocksdict unpickles the values that it reads, which runs code from a file.
 """
 
 from __future__ import annotations
 
+import ctypes
 import resource
 import struct
 from collections.abc import Iterator, Sequence
@@ -339,9 +341,14 @@ class Tables:
         }
 
     def close(self) -> None:
-        """Close the tables. Writes since the last `write_out` may be lost. No other thread may use the tables."""
+        """Flush the write buffers and close the tables. The log must be synced. No other thread may use the tables."""
         with _explained("close the tables"):
             self._rocksdb.close()
+
+    def abandon(self) -> None:
+        """Give up the tables without a flush, as a crash would. They stay open and locked until the process ends."""
+        # A reference that is never released, not even when the interpreter exits.
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(self._rocksdb))
 
     def _walk(
         self, first: bytes, *, end: bytes, backwards: bool = False, skipped_max: int = 0
