@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from pathlib import Path
-from shutil import rmtree
+from shutil import disk_usage, rmtree
 from typing import BinaryIO, Final
 
 import msgspec
@@ -29,6 +29,7 @@ from respkv.backup.cut import ConsistentCut, ShareRange, summary_of
 from respkv.backup.replay import Place, find_place
 from respkv.backup.share_file import build_share
 from respkv.backup.shares import Summary
+from respkv.client.units import show_bytes
 from respkv.copying.interruptions import signals_as_interrupts
 from respkv.copying.reporter import Reporter
 from respkv.errors import DamageError, PeerProtocolError, RefusedError, StorageError
@@ -136,15 +137,37 @@ class ArchivedMoment:
         try:
             with signals_as_interrupts(), tempfile.TemporaryDirectory(prefix="respkv-") as name, readable():
                 folder, moment = Path(name), self.choice.clocks.stamp
+                spans_by_node = times.spans_at(self.choice.chains, moment)
+                if has_rows:
+                    self._check_free_space(folder, [spans[0] for spans in spans_by_node.values()])
                 summaries = {
                     node: summary
-                    for node, spans in sorted(times.spans_at(self.choice.chains, moment).items())
+                    for node, spans in sorted(spans_by_node.items())
                     if (summary := self._share_of(spans, folder, has_rows=has_rows))
                 }
                 yield self._checked(summaries, folder), folder
         except (OSError, StorageError) as error:
             advice = "" if isinstance(error, DamageError) else ". TMPDIR chooses the folder for temporary files"
             raise RefusedError(f"nothing was restored: {error}{advice}") from None
+
+    def _check_free_space(self, folder: Path, spans: list[Span]) -> None:
+        """Refuse a folder that cannot hold the tables and the log of one node, and warn if the shares may not fit.
+
+        The size of the shares is only an estimate, which must not block a restore: compression and overwritten keys
+        make them smaller.
+        """
+        moment = self.choice.clocks.stamp
+        sizes = [span.base.size_bytes + sum(each.end - each.start for each in span.pieces(moment)) for span in spans]
+        least, free = max(sizes, default=0), disk_usage(folder).free
+        estimate = sum(sizes) + 2 * least
+        shortage = (
+            f"{folder.parent} has {show_bytes(free)} free, and the temporary files need about {show_bytes(estimate)}. "
+            "Set TMPDIR to a folder with more space"
+        )
+        if free < least:
+            raise RefusedError(f"nothing was restored: {shortage}")
+        if free < estimate:
+            self.archived.reporter.complain(f"warning: {shortage}")
 
     def _share_of(self, spans: list[Span], folder: Path, *, has_rows: bool) -> Summary | None:
         """Build the share of one node. If a base is damaged, try an earlier one, which may not need the bad chunk."""

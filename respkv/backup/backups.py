@@ -11,7 +11,7 @@ from respkv.backup.cut_file import write_cut
 from respkv.backup.live import NoMomentError, ShareLostError, shares_of_now, show_reasons
 from respkv.client.connection import is_database_refused
 from respkv.client.redis_node import RedisNode
-from respkv.copying.redis_databases import find_databases, find_linearizable
+from respkv.copying.redis_databases import CONSISTENCY_UNKNOWN, find_databases, find_linearizable
 from respkv.copying.redis_indexes import find_indexes, read_indexes
 from respkv.copying.redis_masters import Masters
 from respkv.copying.redis_source import AnyItem, Item, LeftOutError, LongItem
@@ -80,7 +80,9 @@ def _write_key_by_key(node: RedisNode, path: Path, tally: Tally, reporter: Repor
         def records() -> Iterator[bytes]:
             if saved_by:
                 yield files.packed_author(saved_by)
-            yield from map(files.packed_linearizable, sorted(find_linearizable(node) or ()))
+            if (linearizable := find_linearizable(node)) is None:
+                tally.fail_in_part(b"the consistency of the databases", CONSISTENCY_UNKNOWN)
+            yield from map(files.packed_linearizable, sorted(linearizable or ()))
             yield files.packed_libraries(node.demand(b"FUNCTION", b"DUMP"))
             yield from map(files.packed_index, read_indexes(node, find_indexes(node, tally), tally, prefix=b""))
             for number, masters in databases.items():

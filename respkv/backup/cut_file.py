@@ -5,6 +5,7 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Final
 
 from respkv.backup.cut import ConsistentCut
 from respkv.backup.export import entries_of
@@ -14,6 +15,8 @@ from respkv.copying.tally import ONLY_NEWEST, Tally
 from respkv.datatypes.rdb import files
 from respkv.search.alterations import widened
 from respkv.storage.disk.files import replace_file
+
+ONLY_VISIBLE_TYPE: Final = "concurrent writes gave it several types, and only the one that TYPE shows was taken"
 
 
 def write_cut(cut: ConsistentCut, path: Path, tally: Tally, reporter: Reporter, *, saved_by: str = "") -> None:
@@ -43,6 +46,8 @@ def write_cut(cut: ConsistentCut, path: Path, tally: Tally, reporter: Reporter, 
                 tally.count += entries.count
                 for key in entries.with_siblings:
                     tally.fail_in_part(key, ONLY_NEWEST)
+                for key in entries.with_hidden_types:
+                    tally.fail_in_part(key, ONLY_VISIBLE_TYPE)
                 show(completed=entries.partition, said=f"{tally.count} keys")
 
         replace_file(path, files.packed_file(records()))

@@ -35,6 +35,8 @@ class Entries:
         """The RDB records of the keys, in pieces. Those of a large key are made while they are read, and only once."""
         self.with_siblings: list[bytes] = []
         """The keys that have concurrent values (siblings), of which only the newest was exported."""
+        self.with_hidden_types: list[bytes] = []
+        """The keys that concurrent writes gave several types, of which only the visible one was exported."""
 
 
 def entries_of(cut: ConsistentCut, scratch: BinaryIO | None = None) -> Iterator[Entries]:
@@ -47,12 +49,12 @@ def entries_of(cut: ConsistentCut, scratch: BinaryIO | None = None) -> Iterator[
         prefix = linearizable_prefix(group) if is_linearizable else prefix_for(database, is_spread=ring.is_spread)
         entries = Entries(partition, database)
         left = _add_block(entries, block, prefix=prefix, now_ms=cut.wall_ms)
-        if entries.count:
+        if entries.count or entries.with_hidden_types:
             yield entries
         for key, record in left:
             entries = Entries(partition, database)
             _add_large(entries, key, record, large, now_ms=cut.wall_ms)
-            if entries.count:
+            if entries.count or entries.with_hidden_types:
                 yield entries
 
 
@@ -65,7 +67,8 @@ def _add_block(entries: Entries, block: Block, *, prefix: bytes, now_ms: int) ->
         stored = names[index][KEY_AT:]
         if not records.is_visible(record, now_ms) or prefix_of(stored) != prefix:
             continue
-        key, body = shown(stored), None if index in large_indexes else _dumped(record, now_ms)
+        key = shown(stored)
+        body = None if index in large_indexes else _dumped(entries, key, record, now_ms=now_ms)
         if body is None:
             left.append((key, record))
         elif body:
@@ -78,11 +81,20 @@ def _add_block(entries: Entries, block: Block, *, prefix: bytes, now_ms: int) ->
 
 def _add_large(entries: Entries, key: bytes, record: bytes, large: LargeRows, *, now_ms: int) -> None:
     collection = large.open(record)
+    _note_hidden_types(entries, key, collection, now_ms=now_ms)
     pieces = KINDS.visible[records.kind_of(record)].dump_in_steps(collection, now_ms)
     if first := next(pieces, b""):
         mark = files.packed_bitmap_mark() if _is_marked(collection) else b""
         head = files.packed_body(key, records.expiry_of(record, now_ms) or 0, first)
         entries.records, entries.count = chain([mark + head], pieces), 1
+
+
+def _note_hidden_types(entries: Entries, key: bytes, collection: Collection, *, now_ms: int) -> None:
+    if collection.parts_count() < 2:
+        return
+    kinds = [kind for code, kind in KINDS.visible.items() if code in collection.parts and collection.parts[code].cells]
+    if any(kind.for_reading(collection, now_ms) is not None for kind in kinds[1:]):
+        entries.with_hidden_types.append(key)
 
 
 def _is_marked(collection: Collection) -> bool:
@@ -97,8 +109,8 @@ def _values_count(record: bytes, now_ms: int) -> int:
     return sum([records.is_visible(sibling, now_ms) for sibling in records.siblings_in(record)])
 
 
-def _dumped(record: bytes, now_ms: int) -> bytes | None:
-    """Return what DUMP returns of a visible record, without the footer.
+def _dumped(entries: Entries, key: bytes, record: bytes, *, now_ms: int) -> bytes | None:
+    """Return what DUMP returns of a visible record, without the footer. Note in `entries` if that leaves out a type.
 
     It is empty if all fields have expired, and None for a long bitmap or filter.
     """
@@ -107,5 +119,6 @@ def _dumped(record: bytes, now_ms: int) -> bytes | None:
     kind, collection = KINDS.visible[records.kind_of(record)], open_record(record)
     if kind.bits_bytes(collection) >= MARKED_BYTES_MIN:
         return None
+    _note_hidden_types(entries, key, collection, now_ms=now_ms)
     part = kind.for_reading(collection, now_ms)
     return b"" if part is None else kind.dump(part, collection.context)

@@ -37,7 +37,7 @@ from respkv.cli.copy_commands import (
 from respkv.cli.output import EXIT_PROBLEM, complain, progress_bar, say
 from respkv.client.connection import Address, UnreachableError, is_database_refused
 from respkv.client.redis_node import RedisNode, batched
-from respkv.copying.redis_databases import check_target, find_linearizable, show_databases
+from respkv.copying.redis_databases import CONSISTENCY_UNKNOWN, check_target, find_linearizable, show_databases
 from respkv.copying.redis_masters import Masters
 from respkv.copying.redis_source import BATCH_BYTES_MAX, READ_PIECE_BYTES, Item, LongItem
 from respkv.copying.redis_target import Bitmap, Writer
@@ -201,7 +201,13 @@ def _choose_targets(counts: dict[int, int], *, database: int | None, into: int |
 
 def _check_linearizable(cluster: RedisNode, numbers: set[int]) -> None:
     """Refuse to restore a linearizable database into an available one, whose kind cannot change once it has keys."""
-    if numbers and (found := find_linearizable(cluster)) is not None and (lacking := sorted(numbers - found)):
+    found = find_linearizable(cluster) if numbers else set()
+    if found is None:
+        raise RefusedError(
+            f"nothing was written, because the file has keys of linearizable databases, and {CONSISTENCY_UNKNOWN}. "
+            f"`--database {min(numbers)} --into {min(numbers)}` restores one of them without this check"
+        )
+    if lacking := sorted(numbers - found):
         pairs = " ".join(f"db{number}-consistency linearizable" for number in lacking)
         raise RefusedError(
             "nothing was written, because the file has keys of linearizable databases that are available in the "

@@ -6,16 +6,33 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Final
 
+import msgspec
 from redis.exceptions import NoPermissionError
 
 from respkv import formats
+from respkv.client.connection import explained
 from respkv.client.redis_node import REPEATED, RedisNode, is_unknown
+from respkv.config.database_directives import AVAILABLE, LINEARIZABLE
 from respkv.copying.reporter import Reporter
 from respkv.databases import DATABASES
 from respkv.errors import RefusedError
 
 PROBED_MAX: Final = 1024
 """How many databases are tried if the user may not run INFO."""
+CONSISTENCY_UNKNOWN: Final = (
+    "the user may not ask which databases are linearizable. Give it +config|get or +respkv|status"
+)
+
+
+class _Database(msgspec.Struct):
+    number: int
+    consistency: str = AVAILABLE
+
+
+class _Status(msgspec.Struct):
+    """The part of RESPKV STATUS that has the consistency of the databases."""
+
+    databases: list[_Database] = []
 
 
 def find_databases(nodes: Iterable[RedisNode], reporter: Reporter) -> dict[int, int] | None:
@@ -83,9 +100,20 @@ def find_linearizable(cluster: RedisNode) -> set[int] | None:
     """Return the linearizable databases, or None if the user may not ask."""
     (reply,) = cluster.ask([b"CONFIG", b"GET", b"db*-consistency"])
     if not isinstance(reply, list):
-        return None
+        return _linearizable_in_status(cluster)
     kinds = dict(zip(reply[::2], reply[1::2], strict=True))
     return {number for number in range(DATABASES) if kinds.get(b"db%d-consistency" % number) == b"linearizable"}
+
+
+def _linearizable_in_status(cluster: RedisNode) -> set[int] | None:
+    """RESPKV STATUS is not in @admin, so most users without CONFIG may run it."""
+    (reply,) = cluster.ask([b"RESPKV", b"STATUS"])
+    if not isinstance(reply, bytes):
+        fields = cluster.info()
+        return set() if fields and "respkv_version" not in fields else None
+    with explained(cluster.address):
+        status = msgspec.json.decode(reply, type=_Status)
+    return {each.number for each in status.databases if each.consistency == LINEARIZABLE}
 
 
 def show_databases(counts: dict[int, int]) -> str:

@@ -10,7 +10,10 @@ from msgspec.structs import replace
 
 from respkv import formats
 from respkv.backup import large_rows, range_merge, replay, rows
+from respkv.backup.cut_file import ONLY_VISIBLE_TYPE, write_cut
 from respkv.backup.export import entries_of
+from respkv.copying.reporter import Reporter, no_progress_bar
+from respkv.copying.tally import Tally
 from respkv.datatypes.elements import sections
 from respkv.datatypes.rdb import files
 from respkv.errors import DamageError
@@ -145,3 +148,25 @@ def test_the_zeros_of_a_sparse_key_are_exported_in_short_pieces(line, is_bitmap)
     pieces = list(entries.records)
     assert max(map(len, pieces)) < len(payload) // 10
     assert list(files.File(b"".join(files.packed_file(pieces))).records()) == [(b"k", 0, payload, 0, is_bitmap)]
+
+
+def test_keys_that_are_saved_with_only_one_of_their_types_are_named(tmp_path):
+    scene = Scene(regions="eu us")
+    archive = Archive(scene.world, random.Random(1))
+    many = " ".join(f"member{number}" for number in range(5000))
+    scene.ask(0, "INCR retyped", "DEL retyped", "SADD retyped a", "HSET overwritten f 1", "SET overwritten 1")
+    scene.cut(*scene.around("eu"))
+    scene.ask(0, "LPUSH small a", f"SADD large {many}", "SADD same a", "SET string a", "LPUSH expired a")
+    scene.ask(1, "SADD small b", "HSET large f b", "SADD same b", "SADD string b", "HSET expired f b")
+    assert scene.ask(1, "HPEXPIRE expired 100 FIELDS 1 f") == [[1]]
+    scene.run(0.5)
+    moment = archive.now()
+    scene.run(1.0)
+    holds = {process.me: process.disk.holds[0] for process in map(scene.process, (0, 1))}
+    cut = cut_of({me: build_share(hold, replay.find_place(hold.log.copy, moment)) for me, hold in holds.items()})
+    tally = Tally("saved")
+    write_cut(cut, tmp_path / "dump.rdb", tally, Reporter(print, print, no_progress_bar))
+    (line,) = tally.failures()
+    _, names, reason = line.split(": ")
+    assert (sorted(names.split(", ")), reason) == (["large", "small", "string"], ONLY_VISIBLE_TYPE)
+    assert (tally.count, tally.has_gaps) == (7, False)

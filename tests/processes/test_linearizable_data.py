@@ -2,6 +2,7 @@
 
 import pytest
 
+from respkv.datatypes.rdb import files
 from tests.support.client_programs import PATIENT
 from tests.support.command_line import respkv
 from tools.cluster.harness import HOST, running_cluster, wait_until
@@ -40,7 +41,7 @@ def test_import_backup_save_and_restore(tmp_path):
                 assert contents(linearizable) == expected
 
 
-def test_restore_does_not_make_a_linearizable_database_available_unasked(tmp_path, capsys):
+def test_restore_does_not_make_a_linearizable_database_available_unasked(tmp_path, capsys, monkeypatch):
     with running_cluster(tmp_path / "cluster", count=1, directives=PATIENT) as cluster:
         node, port, backup = cluster[0], cluster[0].port, tmp_path / "backup.rdb"
         wait_until("the cluster is founded", lambda: node.status()["cluster"]["epoch"])
@@ -53,9 +54,23 @@ def test_restore_does_not_make_a_linearizable_database_available_unasked(tmp_pat
             for path in (backup, node.folder / "dump.rdb"):
                 assert respkv("restore", path, "-p", port) == 1
                 assert "CONFIG SET db2-consistency linearizable" in " ".join(capsys.readouterr().err.split())
+            monkeypatch.setenv("RESPKV_USER", "limited")
+            limited = ("-p", port, "-a", "secret")
+            for rule, advice in (("-respkv|status", "Give it +config|get"), ("+respkv|status", "CONFIG SET db2-")):
+                node.ask("ACL", "SETUSER", "limited", "on", ">secret", "~*", "+@all", "-@admin", rule)
+                assert respkv("restore", backup, *limited) == 1
+                assert advice in " ".join(capsys.readouterr().err.split())
             assert not client.keys()
-            assert respkv("restore", backup, "--into", 2, "-p", port) == 0
+            assert respkv("restore", backup, "--into", 2, *limited) == 0
             assert client.get("lock") == b"mine"
+            client.flushdb()
+            assert node.ask("CONFIG", "SET", "db2-consistency", "linearizable") == b"OK"
+            assert respkv("restore", backup, *limited) == respkv("backup", backup, *limited) == 0
+            file = files.File(backup.read_bytes())
+            assert ([entry.key for entry in file.records()], file.linearizable) == ([b"lock"], {2})
+            node.ask("ACL", "SETUSER", "limited", "-respkv|status")
+            assert respkv("backup", backup, *limited) == 1
+            assert "not saved: the consistency of the databases" in capsys.readouterr().out
 
 
 def test_the_consistency_survives_a_restart_whatever_the_file_says(tmp_path):

@@ -12,6 +12,7 @@ import tracemalloc
 import pytest
 from msgspec.structs import replace
 
+from respkv.backup import archived
 from respkv.backup.archive import layout
 from respkv.backup.archive.chains import list_cluster
 from respkv.backup.archive.layout import PieceName
@@ -327,6 +328,24 @@ def test_a_signal_leaves_no_copies_of_the_data_behind(disk, tmp_path, number):
         signal.raise_signal(number)
     assert not folder.exists()
     assert signal.getsignal(number) is signal.SIG_DFL
+
+
+def test_the_free_space_is_checked_before_a_node_is_read(disk, tmp_path, capsys, monkeypatch):
+    play([disk], [100, 200])
+    moment = moment_of(tmp_path, None)
+    keys = keys_in(moment)
+    assert "TMPDIR" not in capsys.readouterr().err
+    usage, (span,) = archived.disk_usage(tmp_path), moment.choice.chains[0].spans
+    copy_bytes = span.base.size_bytes + sum(each.end - each.start for each in span.pieces(moment.choice.clocks.stamp))
+
+    monkeypatch.setattr(archived, "disk_usage", lambda _: usage._replace(free=2 * copy_bytes))
+    assert keys_in(moment) == keys
+    assert "Set TMPDIR" in " ".join(capsys.readouterr().err.split())
+
+    monkeypatch.setattr(archived, "disk_usage", lambda _: usage._replace(free=copy_bytes - 1))
+    monkeypatch.setattr(moment.archived.storage, "get", pytest.fail)
+    with pytest.raises(RefusedError, match=r"nothing was restored: .* free, .* need about .* Set TMPDIR"):
+        keys_in(moment)
 
 
 def test_an_empty_time_is_not_the_latest_one(disk, tmp_path, capsys):
