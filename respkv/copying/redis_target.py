@@ -16,6 +16,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final
 
+from redis.exceptions import NoPermissionError
+
 from respkv.client.connection import refusal_of
 from respkv.client.redis_node import Command, RedisNode, is_unknown
 from respkv.config.settings import Settings
@@ -60,10 +62,10 @@ class Writer:
         )
 
     def _ask_payload_bytes_max(self) -> int:
-        """Return `proto-max-bulk-len`, or its default if CONFIG is renamed, as it often is."""
+        """Return `proto-max-bulk-len`, or its default if CONFIG is renamed or forbidden, as it often is."""
         question = (b"CONFIG", b"GET", b"proto-max-bulk-len")
         (reply,) = self._cluster.ask(question)
-        if is_unknown(reply):
+        if is_unknown(reply) or isinstance(reply, NoPermissionError):
             return Settings().proto_max_bulk_len
         return int((reply if isinstance(reply, list) else self._cluster.demand(*question))[1])
 
