@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from respkv.engine.table import find
 from respkv.versions.records import EXPIRED_BYTES
 from tests.support.beside_redis import Command, compare, forms, options, sequences
+from tests.support.harness import World
 from tests.support.keyspace_alone import Leader
 
 KEYS = [b"list", b"set", b"zset", b"hash", b"stream", b"string", b"none"]
@@ -151,3 +152,13 @@ def test_idletime_counts_from_the_last_write() -> None:
     leader.at(leader.db.now_ms + 7500)
     assert leader("OBJECT", "IDLETIME", "k") == b":7\r\n"
     assert leader("OBJECT", "IDLETIME", "none", resp=3) == b"_\r\n"
+
+
+@pytest.mark.parametrize("name", ["SORT", "SORT_RO"])
+def test_a_script_gets_an_unsorted_set_in_order(name: str) -> None:
+    client, script = World().connect(), "return redis.call(ARGV[1], KEYS[1], 'BY', 'nosort', unpack(ARGV, 2))"
+    client("SADD", "set", "b", "c", "10", "a", "9")
+    client("RPUSH", "list", "b", "c", "a")
+    assert client("EVAL", script, "1", "set", name) == [b"10", b"9", b"a", b"b", b"c"]
+    assert client("EVAL", script, "1", "set", name, "DESC", "LIMIT", "0", "2") == [b"c", b"b"]
+    assert client("EVAL", script, "1", "list", name) == [b"b", b"c", b"a"]

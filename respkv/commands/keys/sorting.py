@@ -7,6 +7,7 @@ about these keys, as a script does.
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import product
 from typing import Final
 
@@ -139,10 +140,25 @@ def _require_further_keys(db: Keyspace, words: list[bytes]) -> None:
         )
 
 
+def _sort(db: Keyspace, words: list[bytes], *, can_store: bool, is_in_script: bool) -> bytes:
+    options = _Options(words[2:], can_store=can_store)
+    _require_further_keys(db, words)
+    found = _found(db, words, options, is_in_script=is_in_script)
+    if options.destination is None:
+        return bulks(found, db.resp)
+    if found:
+        values = db.overwrite(options.destination, LIST_KIND)
+        values.push([value or b"" for value in found], left=False)
+    else:
+        db.delete(options.destination)
+    return integer(len(found))
+
+
 @write_command(
     f"SORT {_SORT} [STORE destination:key]",
     where=_where,
     across=_across,
+    in_script=partial(_sort, can_store=True, is_in_script=True),
     further_keys=_further_keys,
     flags="write denyoom",
     keys=KeyPositions(1, 1, 1, find_places=_destination),
@@ -156,17 +172,7 @@ def _require_further_keys(db: Keyspace, words: list[bytes]) -> None:
 )
 def sort(db: Keyspace, words: list[bytes]) -> bytes:
     """Sorts the elements in a list, a set, or a sorted set, optionally storing the result."""
-    options = _Options(words[2:], can_store=True)
-    _require_further_keys(db, words)
-    found = _found(db, words, options)
-    if options.destination is None:
-        return bulks(found, db.resp)
-    if found:
-        values = db.overwrite(options.destination, LIST_KIND)
-        values.push([value or b"" for value in found], left=False)
-    else:
-        db.delete(options.destination)
-    return integer(len(found))
+    return _sort(db, words, can_store=True, is_in_script=False)
 
 
 @key_command(
@@ -176,6 +182,7 @@ def sort(db: Keyspace, words: list[bytes]) -> bytes:
     since="7.0.0",
     where=_where,
     across=_across,
+    in_script=partial(_sort, can_store=False, is_in_script=True),
     further_keys=_further_keys,
     categories="dangerous set sortedset list -keyspace",
     has_patterns=True,
@@ -183,19 +190,17 @@ def sort(db: Keyspace, words: list[bytes]) -> bytes:
 )
 def sort_ro(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the sorted elements of a list, a set, or a sorted set."""
-    options = _Options(words[2:], can_store=False)
-    _require_further_keys(db, words)
-    return bulks(_found(db, words, options), db.resp)
+    return _sort(db, words, can_store=False, is_in_script=False)
 
 
-def _found(db: Keyspace, words: list[bytes], options: _Options) -> list[bytes | None]:
+def _found(db: Keyspace, words: list[bytes], options: _Options, *, is_in_script: bool) -> list[bytes | None]:
     """Return the sorted elements, or what GET asks for in their place."""
     key = words[1]
     elements, prefix = _elements(db, words), prefix_of(key)
     if options.by is None or b"*" in options.by:
         elements = _sorted(db, prefix, elements, options)
-    elif options.destination is not None and db.kind(key) == SET:
-        # The order of a set is undefined, but what is stored should not be.
+    elif (is_in_script or options.destination is not None) and db.kind(key) == SET:
+        # The order of a set is undefined, but what is stored, or what a script gets, should not be.
         PULSE.announce(len(elements))
         elements.sort(reverse=options.is_descending)
     elif options.is_descending:
