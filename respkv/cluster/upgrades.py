@@ -213,6 +213,22 @@ class Upgrades(formats.Features):
         """Return why the cluster cannot switch to the format of a feature, as far as gossip tells, or nothing."""
         return self._obstacle(feature.format)
 
+    def obstacle_to_release(self, release: tuple[int, int]) -> str:
+        """Return why the cluster cannot store something that only a release and its successors read, or nothing.
+
+        This is for features without a format, which an earlier release reports as unusable and otherwise ignores.
+        """
+        behind, holders = [], []
+        for member in sorted(self._membership.members(self._cluster.turn.now), key=lambda member: member.address.node):
+            version = release_of(member).version
+            if tuple(published.decode_numbers(",".join(version.split(".")[:2]), count=2) or ()) < release:
+                behind.append(f"{_name(member)} ({f'respkv {version}' if version else 'down'})")
+            if published.holds_format(member.application.get(published.UNFINISHED)):
+                holders.append(_name(member))
+        if behind:
+            return f"these nodes must be upgraded or started: {_some(behind)}"
+        return f"hold-format on {_some(holders)} keeps the way back open. {LIFT_HOLD}" if holders else ""
+
     def _obstacle(self, number: int) -> str:
         if not self._cluster.is_founded:
             return "this node belongs to no cluster yet"

@@ -142,10 +142,14 @@ def _words_of_field(attribute: list[Any]) -> Iterator[bytes | int]:
     yield from (flag for flag in _LAST_FLAGS if flag in flags)
 
 
-def are_equivalent(one: Index, other: Index) -> bool:
-    """Return whether two valid definitions give the same answers, whatever their spelling is."""
+def are_equivalent(copy: Index, original: Index) -> bool:
+    """Return whether two valid definitions give the same answers, whatever their spelling is.
+
+    A copy does not need SKIPINITIALSCAN, because it covers all copied documents either way.
+    """
     try:
-        return _meaning(one) == _meaning(other)
+        skips, should_skip = [parse_definition(each.name, each.words).skips_scan for each in (copy, original)]
+        return _meaning(copy) == _meaning(original) and (should_skip or not skips)
     except ClientError:
         return False
 
@@ -156,5 +160,5 @@ def _meaning(index: Index) -> object:
         (each.name, each.identifier, each.kind, each.flags, each.separator, each.weight) for each in definition.fields
     ]
     spaces = [replace(each.space, tuning={}) for each in definition.fields if each.space]
-    of_words = definition.language, definition.stop_words
+    of_words = definition.language, definition.stop_words, definition.has_offsets, definition.has_frequencies
     return definition.is_json, set(definition.prefixes), definition.score, of_words, fields, spaces

@@ -26,7 +26,7 @@ from respkv.datatypes.rdb.files import Index
 from respkv.errors import NAME_IS_ALIAS
 from respkv.search.approximation import words_to_recreate
 from respkv.search.arguments import quoted
-from respkv.search.definitions import APPROXIMATE, EXACT
+from respkv.search.definitions import APPROXIMATE, EXACT, SKIP_SCAN
 
 _RIGHTS: Final = "The user needs +ft._list +ft.info"
 _EXISTS: Final = re.compile(r"Index (.* )?already exists")
@@ -133,9 +133,13 @@ def write_index(cluster: RedisNode, index: Index, tally: Tally) -> bool:
 
 
 def _without_mark(words: tuple[bytes, ...]) -> tuple[bytes, ...]:
-    """Only respkv knows the option that makes an index approximate. Elsewhere, the algorithm of a field decides."""
+    """Return the words for a server other than respkv.
+
+    There, the algorithm of a field decides whether it is approximate. SKIPINITIALSCAN is no lasting property there, and
+    would only hide the documents that were copied before their index.
+    """
     at = words.index(b"SCHEMA")
-    return tuple(word for word in words[:at] if word != APPROXIMATE) + words[at:]
+    return tuple(word for word in words[:at] if word not in {APPROXIMATE, SKIP_SCAN}) + words[at:]
 
 
 def _change_aliases(cluster: RedisNode, commands: list[list[bytes]], tally: Tally) -> bool:

@@ -82,6 +82,10 @@ def bulks(values: Sequence[bytes | None], resp: int = 2) -> bytes:
     return _bulks_behind(b"*%d" % len(values), values, resp)
 
 
+def bulk_set(values: Sequence[bytes], resp: int) -> bytes:
+    return _bulks_behind((b"~%d" if resp == 3 else b"*%d") % len(values), values, resp)
+
+
 def bulk_mapping(words: list[bytes], resp: int) -> bytes:
     """Encode [name, value, ...] as a map."""
     return _bulks_behind(b"%%%d" % (len(words) >> 1) if resp == 3 else b"*%d" % len(words), words, resp)

@@ -8,6 +8,7 @@ What a client sends:
 `arguments` reads the words of a command.
 `definitions` parses FT.CREATE, and `alterations` FT.ALTER.
 `approximation` decides whether a new index searches vectors approximately.
+`initial_scan` decides which documents an index with SKIPINITIALSCAN leaves out.
 `requests` parses the options of FT.SEARCH and FT.AGGREGATE.
 `markup` parses HIGHLIGHT and SUMMARIZE, and `highlighting` applies them to a reply.
 `query_parser` parses a query into the nodes of `query_tree`.
@@ -32,6 +33,7 @@ A query:
 `ranking` keeps the best hits.
 `aggregation` runs the steps of an aggregation, and collects rows in `sinks`, with the `reducers` of GROUPBY.
 `walk_plan` decides whether an aggregation can continue behind a row, and `positions` finds the hits behind a position.
+`tag_values` lists the tags of a field.
 `results` has what travels between nodes, and merges it.
 `replies` encodes the replies of queries, and `info` that of FT.INFO.
 """

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 
 from respkv.errors import ClientError
 from respkv.search.definitions import APPROXIMATE, DEFINITION_BYTES_MAX, EXACT, Definition, parse_definition
+from respkv.search.initial_scan import words_of_copy
 
 
 def without_exact(words: Sequence[bytes]) -> tuple[bytes, ...]:
@@ -30,11 +31,13 @@ def words_to_store(definition: Definition, *, is_exact: bool) -> tuple[bytes, ..
 
 
 def words_to_recreate(name: bytes, words: Sequence[bytes]) -> tuple[bytes, ...]:
-    """Return the words for an FT.CREATE that stores exactly `words`."""
+    """Return the words for an FT.CREATE that makes a copy of the index with the stored `words`."""
     try:
-        return (EXACT, *words) if _lacks_mark(parse_definition(name, words)) else tuple(words)
+        definition = parse_definition(name, words)
     except ClientError:
         return tuple(words)  # FT.CREATE will name the problem.
+    copied = words_of_copy(definition)
+    return (EXACT, *copied) if _lacks_mark(definition) else copied
 
 
 def _lacks_mark(definition: Definition) -> bool:

@@ -32,6 +32,9 @@ LANGUAGES: Final = frozenset(
 
 APPROXIMATE: Final = b"APPROXIMATEVECTORS"
 EXACT: Final = b"EXACTVECTORS"
+SKIP_SCAN: Final = b"SKIPINITIALSCAN"
+START: Final = b"_STARTSTAMP"
+"""An option that respkv adds to a definition with SKIPINITIALSCAN. See `initial_scan`."""
 
 FIELDS_MAX: Final = 256
 DIMENSIONS_MAX: Final = 32_768
@@ -45,9 +48,9 @@ STOP_WORDS: Final = frozenset(
 )
 
 _INDEX_OPTIONS_LEFT_OUT: Final = frozenset(
-    b"FILTER LANGUAGE_FIELD SCORE_FIELD PAYLOAD_FIELD TEMPORARY NOOFFSETS NOFIELDS NOFREQS SKIPINITIALSCAN "
-    b"INDEXALL".split()
+    b"FILTER LANGUAGE_FIELD SCORE_FIELD PAYLOAD_FIELD TEMPORARY NOFIELDS INDEXALL".split()
 )
+_INDEX_FLAGS: Final = frozenset([b"NOHL", b"NOOFFSETS", b"NOFREQS", b"MAXTEXTFIELDS", SKIP_SCAN, APPROXIMATE])
 _FLAGS: Final = {
     TAG: frozenset(b"CASESENSITIVE WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING SORTABLE UNF NOINDEX".split()),
     TEXT: frozenset(b"NOSTEM WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING SORTABLE UNF NOINDEX".split()),
@@ -119,6 +122,19 @@ class Definition:
     by_name: dict[bytes, Field]
     language: str
     allows_highlights: bool
+    has_offsets: bool
+    """Whether phrases, SLOP and INORDER compare the positions of words."""
+    has_frequencies: bool
+    """Whether scores count how often a document has a word."""
+    skips_scan: bool
+    start_stamp: int | None
+    """Documents whose last write is older are left out. See `initial_scan`."""
+
+    @property
+    def options_since_0_8_0(self) -> list[str]:
+        """The options of this definition that release 0.7.0 cannot parse."""
+        given = {"NOFREQS": not self.has_frequencies, "NOOFFSETS": not self.has_offsets}
+        return [option for option, is_given in (given | {SKIP_SCAN.decode(): self.skips_scan}).items() if is_given]
 
     @property
     def is_approximate(self) -> bool:
@@ -128,6 +144,8 @@ class Definition:
     @property
     def needs_newer_format(self) -> bool:
         """Whether release 0.6.0 would refuse or misread the definition. See `formats.NEWER_INDEXES`."""
+        if self.options_since_0_8_0:
+            return True
         if self.is_approximate or any(field.space and field.space.algorithm == "SVS-VAMANA" for field in self.fields):
             return True
         if any((one.kind, after.identifier.upper()) in _OPTIONS_WITH_VALUES for one, after in pairwise(self.fields)):
@@ -148,15 +166,15 @@ def parse_definition(name: bytes, words: Sequence[bytes]) -> Definition:
         raise ClientError(f"the definition of an index is limited to {DEFINITION_BYTES_MAX} bytes")
     arguments = Arguments(words)
     is_json, score, stop_words = False, 1.0, STOP_WORDS
-    language, allows_highlights = ENGLISH, True
+    language = ENGLISH
     prefixes: tuple[bytes, ...] = ()
-    is_approximate = False
+    flags: set[bytes] = set()
+    starts: list[int] = []
     while not arguments.skip(b"SCHEMA"):
         if not arguments:
             raise ClientError("No schema found")
         word = arguments.word("FT.CREATE")
         option = word.upper()
-        is_approximate |= option == APPROXIMATE
         if option == b"ON":
             kind = arguments.word("ON")
             if kind.upper() not in {b"HASH", b"JSON"}:
@@ -170,18 +188,31 @@ def parse_definition(name: bytes, words: Sequence[bytes]) -> Definition:
             stop_words = frozenset(map(lowered, arguments.counted("STOPWORDS", most=1024)))
         elif option == b"LANGUAGE":
             language = parse_language(arguments.word("LANGUAGE"))
-        elif option == b"NOHL":
-            allows_highlights = False
+        elif option in _INDEX_FLAGS:
+            flags.add(option)
+        elif option == START and SKIP_SCAN in flags:
+            starts.append(_parse_stamp(arguments.word(START.decode())))
         elif option in _INDEX_OPTIONS_LEFT_OUT:
             raise unsupported(f"{option.decode()} in FT.CREATE")
-        elif option not in {b"MAXTEXTFIELDS", APPROXIMATE}:
+        else:
             raise ClientError(f"Unknown argument {quoted(word)}")
     by_name = _parse_schema(arguments, is_json=is_json)
-    by_name = _with_approximate_vectors(by_name) if is_approximate else by_name
+    by_name = _with_approximate_vectors(by_name) if APPROXIMATE in flags else by_name
     fields = tuple(by_name.values())
     return Definition(
-        name, tuple(words), is_json, prefixes or (b"",), score, stop_words, fields, by_name, language, allows_highlights
+        *(name, tuple(words), is_json, prefixes or (b"",), score, stop_words, fields, by_name, language),
+        allows_highlights=flags.isdisjoint([b"NOHL", b"NOOFFSETS"]),
+        has_offsets=b"NOOFFSETS" not in flags,
+        has_frequencies=b"NOFREQS" not in flags,
+        skips_scan=SKIP_SCAN in flags,
+        start_stamp=min(starts, default=None),
     )
+
+
+def _parse_stamp(word: bytes) -> int:
+    if not word.isdigit() or len(word) > 20:
+        raise ClientError(f"Bad arguments for {START.decode()}: {quoted(word)} is not a stamp")
+    return int(word)
 
 
 def lowered(text: bytes) -> bytes:

@@ -23,8 +23,8 @@ from typing import Final
 import numpy as np
 
 from respkv.datatypes.json.selectors import Search as Walk
-from respkv.search import aggregation, ranking
-from respkv.search.definitions import Definition
+from respkv.search import aggregation, ranking, tag_values
+from respkv.search.definitions import Definition, Field
 from respkv.search.documents import Source, UnfitDocumentError, Values, Vectors, are_same, extract
 from respkv.search.effort import Effort, Sliced
 from respkv.search.query_tree import Search
@@ -203,6 +203,11 @@ class Index:
         with self._views(partitions, now_ms=now_ms) as views:
             yield from self._catch_up()
             return (yield from aggregation.reduce(request, views))
+
+    def tags(self, field: Field, *, partitions: frozenset[int], now_ms: int) -> Sliced[list[bytes]]:
+        """Return the distinct tags of a field in some partitions."""
+        with self._views(partitions, now_ms=now_ms) as views:
+            return (yield from tag_values.tags_in(views, field))
 
     @contextmanager
     def _views(self, partitions: frozenset[int], *, now_ms: int) -> Iterator[list[View]]:

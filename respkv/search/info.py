@@ -36,7 +36,7 @@ def info_reply(
     """Return the reply to FT.INFO. `progress` is the fraction of the keys that the index has read."""
     info: dict[str, Any] = {
         "index_name": _status(definition.name),
-        "index_options": [APPROXIMATE.decode()] * definition.is_approximate,
+        "index_options": _index_options(definition),
         "index_definition": _index_definition(definition),
         "attributes": [_attribute(field, is_resp3=is_resp3) for field in definition.fields],
         **_sizes(statistics),
@@ -71,6 +71,12 @@ def info_reply(
         "field statistics": [_names(field) for field in definition.fields],
     }
     return _with_statuses(info, 3 if is_resp3 else 2)
+
+
+def _index_options(definition: Definition) -> list[str]:
+    """Return the options without a value. Backups and exports rebuild the definition from them."""
+    no_highlights = ["NOHL"] * (not definition.allows_highlights)
+    return [*definition.options_since_0_8_0, *no_highlights, *[APPROXIMATE.decode()] * definition.is_approximate]
 
 
 def _index_definition(definition: Definition) -> dict[str, Any]:

@@ -44,7 +44,8 @@ class Markup:
     def take(self, option: bytes, arguments: Arguments, definition: Definition) -> None:
         """Parse what follows HIGHLIGHT or SUMMARIZE."""
         if not definition.allows_highlights:
-            raise ClientError(f"Cannot use {option.decode()}, because the index was created with NOHL")
+            cause = "NOHL" if definition.has_offsets else "NOOFFSETS"
+            raise ClientError(f"Cannot use {option.decode()}, because the index was created with {cause}")
         fields: list[Field] = []
         tags, summary, is_summary = (b"<b>", b"</b>"), Summary(), option == b"SUMMARIZE"
         expected = {b"FIELDS", b"FRAGS", b"LEN", b"SEPARATOR"} if is_summary else {b"FIELDS", b"TAGS"}

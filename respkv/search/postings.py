@@ -60,6 +60,10 @@ class Postings:
         known = self.lists.get(term, ())
         return 1 if isinstance(known, int) else len(known)
 
+    def iterate(self, term: bytes) -> Iterator[int]:
+        known = self.lists[term]
+        return iter((known,) if isinstance(known, int) else known)
+
     def entries(self, terms: Iterable[bytes]) -> Entries | None:
         """Return a copy of the entries of some terms, or None if there are none."""
         gathered = array("q")

@@ -7,7 +7,7 @@ Rule 1: As in Redis, the TEXT fields of a document count as one text, in the ord
 Rule 2: Each child of the intersection is one term. A phrase, a union or an inner intersection stands at the place of
 any of its words. A child that matches a row without a word, such as a tag or a negation, is ignored for that row.
 Rule 3: A row matches if one place can be chosen for each term, so that the span from the first to the last is at most
-the number of terms plus the slop. Two terms may share a place.
+the number of terms plus the slop. Each term needs a place of its own, so `hello hello` needs the word twice.
 """
 
 from __future__ import annotations
@@ -82,6 +82,17 @@ def apply_options(node: Node, slop: int | None, *, is_in_order: bool) -> None:
         raise ClientError(f"an intersection with SLOP or INORDER is limited to {WORDS_MAX} words and phrases")
     elif _count_levels(node) > LEVELS_MAX:
         raise ClientError(f"an intersection with SLOP or INORDER is limited to {LEVELS_MAX} levels of intersections")
+
+
+def ignore_positions(node: Node) -> None:
+    """Remove the slop and the order from all intersections. Redis ignores them in an index with NOOFFSETS."""
+    if isinstance(node, AllOf):
+        node.slop, node.is_in_order = None, False
+    if isinstance(node, (Not, Maybe, Weighted)):
+        ignore_positions(node.child)
+    elif isinstance(node, (AllOf, AnyOf)):
+        for child in node.children:
+            ignore_positions(child)
 
 
 def _count_words(node: Node) -> int:
@@ -171,24 +182,73 @@ class Proximity:
         return both.compress(np.append(True, both[1:] != both[:-1]))
 
     def _compare(self, node: AllOf, terms: list[Entries]) -> Sliced[Mask]:
-        """Try each place as the start of the span, and take the nearest place of each term from there."""
+        """Try each place as the start of the span, and take the nearest free place of each term from there."""
         counts, all_starts, presences = np.zeros(self._view.count, np.int64), _NOWHERE, []
         for places in terms:
             presences.append(self._view.mask_of(places >> POSITION_BITS))
             counts += presences[-1]
             all_starts = yield from self._united(all_starts, places)
         matches: Mask = counts == 0
-        slop = SLOP_MAX if node.slop is None else node.slop
+        widths = counts + (SLOP_MAX if node.slop is None else node.slop)
+        repeats, is_contested = yield from self._overlaps([] if node.is_in_order else terms, all_starts)
         for first in range(0, len(all_starts), _STARTS_AT_ONCE):
-            starts = ends = all_starts[first : first + _STARTS_AT_ONCE]
-            for places, is_present in zip(terms, presences, strict=True):
-                rows, earliest = starts >> POSITION_BITS, ends if node.is_in_order else starts
-                nearest = places.take(places.searchsorted(earliest), mode="clip")
-                is_found = (nearest >= earliest) & (nearest >> POSITION_BITS == rows)
+            starts = all_starts[first : first + _STARTS_AT_ONCE]
+            ends = starts - 1
+            for number, (places, is_present) in enumerate(zip(terms, presences, strict=True)):
+                rows = starts >> POSITION_BITS
+                at = (
+                    places.searchsorted(ends + 1) if node.is_in_order else places.searchsorted(starts) + repeats[number]
+                )
+                nearest = places.take(at, mode="clip")
+                is_found = (at < len(places)) & (nearest >> POSITION_BITS == rows)
                 ends = np.where(is_found, np.maximum(ends, nearest), ends)
-                is_kept = (is_found | ~is_present[rows]) & (ends - starts < counts[rows] + slop)
+                is_kept = (is_found | ~is_present[rows]) & (ends - starts < widths[rows])
                 starts, ends = starts[is_kept], ends[is_kept]
                 if self._effort.spend(40_000 + 80 * len(rows)):
                     yield
-            matches[starts >> POSITION_BITS] = True
+            is_unsure = is_contested[starts >> POSITION_BITS]
+            matches[starts[~is_unsure] >> POSITION_BITS] = True
+            for start in starts[is_unsure].tolist():
+                row = start >> POSITION_BITS
+                if not matches[row]:
+                    end = min(start + int(widths[row]), (row + 1) << POSITION_BITS)
+                    present = [places for places, is_present in zip(terms, presences, strict=True) if is_present[row]]
+                    matches[row] = _have_own_places(present, start=start, end=end)
+                    if self._effort.spend(4000 * len(present) + 300 * len(present) ** 2):
+                        yield
         return matches
+
+    def _overlaps(self, terms: list[Entries], all_places: Entries) -> Sliced[tuple[list[int], Mask]]:
+        """Find the terms that compete for places, which `_compare` must not give to two of them.
+
+        Returns how many earlier terms have exactly the same places as each term, and the rows in which other terms
+        overlap, as `hello` and `hel*` do. Only these rows need the slow `_have_own_places`.
+        """
+        repeats, claims = [], np.zeros(len(all_places), np.int8)
+        for number, places in enumerate(terms):
+            repeats.append(sum([np.array_equal(places, earlier) for earlier in terms[:number]]))
+            if not repeats[-1]:
+                claims[all_places.searchsorted(places)] += 1
+            if self._effort.spend(20_000 + (40 + number) * len(places)):
+                yield
+        return repeats, self._view.mask_of(all_places[claims > 1] >> POSITION_BITS)
+
+
+def _have_own_places(terms: list[Entries], *, start: int, end: int) -> bool:
+    """Return whether each term can have a different place from `start` to before `end`: a bipartite matching."""
+    choices = []
+    for places in terms:
+        at = places.searchsorted(start)
+        choices.append([place for place in places[at : at + len(terms)].tolist() if place < end])
+    owners: dict[int, int] = {}
+
+    def assign(term: int, tried: set[int]) -> bool:
+        for place in sorted(choices[term], key=owners.__contains__):
+            if place not in tried:
+                tried.add(place)
+                if place not in owners or assign(owners[place], tried):
+                    owners[place] = term
+                    return True
+        return False
+
+    return all(assign(term, set()) for term in range(len(terms)))

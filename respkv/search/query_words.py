@@ -128,6 +128,15 @@ def _literal(reader: QueryReader, fields: tuple[Field, ...], words: list[bytes])
     return Literal(fields, words) if words else AnyOf([])
 
 
+def _adjacent(reader: QueryReader, fields: tuple[Field, ...], words: list[bytes]) -> Node:
+    """Return the node for the words of a phrase. With NOOFFSETS they may stand anywhere, as in Redis."""
+    if len(words) == 1:
+        return Word(fields, words[0], None)
+    if reader.definition.has_offsets:
+        return Phrase(fields, words)
+    return AllOf([Word(fields, word, None) for word in words])
+
+
 def _phrase_node(reader: QueryReader, fields: tuple[Field, ...], text: bytes) -> Node:
     if not text:
         if not any(b"INDEXEMPTY" in field.flags for field in fields):
@@ -139,7 +148,7 @@ def _phrase_node(reader: QueryReader, fields: tuple[Field, ...], text: bytes) ->
         written = words_of(reading, frozenset())
         words = [word for word in written if word not in reader.definition.stop_words]
         if words and (reader.skips_stop_words or words == written):
-            choices.append(Phrase(fields, words) if len(words) > 1 else Word(fields, words[0], None))
+            choices.append(_adjacent(reader, fields, words))
         elif written or not choices:
             words = written
             choices.append(_literal(reader, fields, words))

@@ -18,7 +18,7 @@ from respkv.search.documents import Loaded, parse_loaded
 from respkv.search.fuzzy import check_fuzzy_words
 from respkv.search.markup import Markup
 from respkv.search.places import parse_circle
-from respkv.search.proximity import apply_options, parse_slop
+from respkv.search.proximity import apply_options, ignore_positions, parse_slop
 from respkv.search.query_filters import parse_range
 from respkv.search.query_parser import parse_query
 from respkv.search.query_reader import TERMS_MAX, field_named
@@ -137,7 +137,10 @@ class _QueryOptions:
             is_as_0_6_0=is_as_0_6_0,
         )
         check_fuzzy_words(query.root)
-        apply_options(query.root, self.slop, is_in_order=self.is_in_order)
+        if definition.has_offsets:
+            apply_options(query.root, self.slop, is_in_order=self.is_in_order)
+        else:
+            ignore_positions(query.root)
         return query
 
 

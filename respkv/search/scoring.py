@@ -26,9 +26,10 @@ B: Final = 0.75
 class Scorer:
     """The weights of the words of one query."""
 
-    def __init__(self, weights: list[tuple[TextNode, float]], average_length: float) -> None:
+    def __init__(self, weights: list[tuple[TextNode, float]], average_length: float, *, has_frequencies: bool) -> None:
         self._weights = weights
         self._average_length = average_length
+        self._has_frequencies = has_frequencies
 
     def scores(self, view: View, rows: Rows, effort: Effort) -> Sliced[Floats]:
         lengths = np.frombuffer(view.segment.lengths, np.int64)[rows]
@@ -44,6 +45,8 @@ class Scorer:
                     if effort.spend(20_000 + 10 * len(rows)):
                         yield
             if frequencies is not None:
+                if not self._has_frequencies:
+                    frequencies = np.sign(frequencies)
                 scores += weight * (K1 + 1) * frequencies / (frequencies + damping)
         return scores
 
@@ -74,7 +77,7 @@ def prepare_scorer(search: Search, views: list[View], effort: Effort) -> Sliced[
         (node, weight * math.log(1 + (documents - count + 0.5) / (count + 0.5)))
         for (node, weight), count in zip(words, counts, strict=True)
     ]
-    return Scorer(weights, length / documents if length else 1.0)
+    return Scorer(weights, length / documents if length else 1.0, has_frequencies=search.definition.has_frequencies)
 
 
 def _words(node: Node, weight: float) -> Iterator[tuple[TextNode, float]]:

@@ -28,6 +28,8 @@ from respkv.transport.steps import Rpc, RpcRequest
 T = TypeVar("T")
 Argument = TypeVar("Argument")
 Answer = TypeVar("Answer")
+UNKNOWN_RPC: Final = b"-ERR unknown call\r\n"
+"""The answer of an earlier release that lacks the RPC."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 

@@ -48,7 +48,7 @@ def test_the_words_are_those_that_made_the_index():
         (info(TAG, definition="filter 1==1"), "FILTER"),
         (info(TAG, definition="default_language chinese"), "chinese"),
         (info(TAG, definition="score_field sc"), "SCORE_FIELD"),
-        (info(TAG, options="NOFREQS"), "NOFREQS"),
+        (info(TAG, options="NOFIELDS"), "NOFIELDS"),
         (info("identifier sh attribute sh type GEOSHAPE coord_system FLAT"), "GEOSHAPE"),
         (info("identifier v attribute v type VECTOR"), "does not tell its algorithm"),
         (info("identifier"), "unknown form"),
@@ -104,7 +104,6 @@ def test_the_reply_of_valkey_keeps_its_meaning():
     [
         ({"punctuation": b",."}, "PUNCTUATION"),
         ({"min_stem_size": 6}, "MINSTEMSIZE"),
-        ({"with_offsets": b"0"}, "NOOFFSETS"),
         ({"language": b"chinese"}, "chinese"),
     ],
 )

@@ -163,6 +163,8 @@ def test_aliases_and_added_fields_are_carried(pair, source, target, tmp_path, mo
     if way == "archive":
         wait_archived([source])
     run(source, "HSET item:1 price 3", "FT.ALTER shop SCHEMA ADD price NUMERIC", "FT.ALIASADD live shop")
+    run(source, "FT.CREATE lean PREFIX 1 lean: NOOFFSETS NOFREQS SKIPINITIALSCAN SCHEMA t TEXT", "HSET lean:1 t tea")
+    run(target, "FT.CREATE lean PREFIX 1 lean: SKIPINITIALSCAN SCHEMA t TEXT")
     run(target, "FT.CREATE own SCHEMA n NUMERIC", "FT.ALIASADD shop own", "FT.ALIASADD live own")
     if way == "import":
         command = ["import", f"redis://{HOST}:{source.port}"]
@@ -179,14 +181,18 @@ def test_aliases_and_added_fields_are_carried(pair, source, target, tmp_path, mo
     assert respkv(*command, "-p", target.port) == 0
     assert run(target, "FT.SEARCH live * NOCONTENT FILTER price 3 3") == [1, b"item:1"]
     assert run(target, "FT.ALIASLIST shop") == [b"live"]
+    assert run(target, "FT.INFO lean")[3] == [b"NOFREQS", b"NOOFFSETS", b"SKIPINITIALSCAN", b"NOHL"]
+    assert run(target, "FT.SEARCH lean tea NOCONTENT") == [1, b"lean:1"]
 
 
 def test_an_import_carries_newer_options_and_replaces_an_index_in_another_language(source, target):
     schema = "SCHEMA t TEXT at GEO v VECTOR SVS-VAMANA 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2"
-    run(source, f"FT.CREATE new LANGUAGE german {schema}", "HSET town t katzen at 10,50")
-    run(target, f"FT.CREATE new {schema}")
+    run(source, f"FT.CREATE new LANGUAGE german SKIPINITIALSCAN {schema}", "HSET town t katzen at 10,50")
+    run(target, f"FT.CREATE new {schema}", "HSET early t hunde")
     assert respkv("import", f"redis://{HOST}:{source.port}", "-p", target.port) == 0
     assert run(target, "FT.SEARCH new katz NOCONTENT GEOFILTER at 10 50 1 km") == [1, b"town"]
+    # A copied index also covers the keys that have arrived before it.
+    assert run(target, "FT.SEARCH new hund NOCONTENT") == [1, b"early"]
     assert b"german" in run(target, "FT.INFO new")[5]
     assert b"SVS-VAMANA" in run(target, "FT.INFO new")[7][2]
 

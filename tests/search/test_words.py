@@ -153,6 +153,28 @@ def test_distance_and_order(words, expected):
     assert found(holding("red fox", "fox red", "red old fox", "red and the fox", "red/fox/x"), words) == expected
 
 
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        ("'hello hello'", [0, 1, 2, 3, 4]),
+        ("'hello hello' SLOP 0", [1]),
+        ("'hello hello' SLOP 1", [1, 2]),
+        ("'hello hello' INORDER", [1, 2]),
+        ("'hello hello hello' SLOP 9", []),
+        ("'hello hellos' SLOP 0", [1]),
+        ("'hel* hello' SLOP 0", [1, 3]),
+        ("'(hello | help) (hello | old)' SLOP 0", [1, 2, 3]),
+    ],
+)
+def test_each_term_needs_a_word_of_its_own(words, expected):
+    assert found(holding("hello", "hello hello", "hello old hello", "hello help", "hello world"), words) == expected
+
+
+@pytest.mark.parametrize("words", ["'\"red fox\"'", "'red fox' SLOP 0 INORDER", "'-(-(red fox)=>{$slop: 0})'"])
+def test_without_offsets_the_words_may_stand_anywhere(words):
+    assert found(holding("red fox", "fox old red", "red", options="NOOFFSETS"), words) == [0, 1]
+
+
 def test_an_aggregation_obeys_slop():
     reply = holding("red fox", "red old fox").ask(b"FT.AGGREGATE", "'red fox' SLOP 0 GROUPBY 0 REDUCE COUNT 0 AS n")
     assert reply == [1, [b"n", b"1"]]

@@ -39,6 +39,7 @@ def are_close(terms, slop, is_in_order):
     return not terms or any(
         (not is_in_order or list(chosen) == sorted(chosen)) and max(chosen) - min(chosen) + 1 - len(chosen) <= slop
         for chosen in itertools.product(*terms)
+        if len(set(chosen)) == len(chosen)
     )
 
 

@@ -1,10 +1,10 @@
-"""Real processes: beside a node of release 0.6.0, all shares of a reply have one meaning."""
+"""Real processes: beside a node of an earlier release, all shares of a reply have one meaning."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.upgrades.releases import FORMAT_7
+from tests.upgrades.releases import FORMAT_7, FORMAT_8
 from tools.cluster.harness import running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -72,3 +72,18 @@ def test_queries_beside_a_node_of_the_last_release(tmp_path, release, copies):
         else:
             for query in (IN_IT, BEST_PAID):
                 assert str(present.ask(*query)).startswith(f"ERR node {earlier.id[:8]} runs respkv 0.6.0")
+
+
+def test_newer_options_and_tag_values_beside_release_0_7_0(tmp_path, release):
+    directives = ("--request-timeout", "20000", "--replication-factor", "2")
+    with running_cluster(tmp_path, count=2, directives=directives, start=False) as cluster:
+        present, earlier = cluster.nodes
+        earlier.entry = [*release(FORMAT_8), "server"]
+        cluster.start()
+        assert present.ask("FT.CREATE", "i", "SCHEMA", "t", "TAG") == b"OK"
+        assert "(respkv 0.7.0)" in str(present.ask("FT.CREATE", "j", "NOFREQS", "SCHEMA", "t", "TEXT"))
+        assert earlier.ask("FT._LIST") == [b"i"]
+        tags = [b"%02d" % number for number in range(COUNT)]
+        assert [present.ask("HSET", tag, "t", tag) for tag in tags] == [1] * COUNT
+        wait_until("the index", lambda: present.ask("FT.SEARCH", "i", "*", "LIMIT", 0, 0) == [COUNT])
+        assert present.ask("FT.TAGVALS", "i", "t") == tags

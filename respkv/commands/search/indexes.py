@@ -18,6 +18,7 @@ from respkv.resp.writer import bulk, set_of
 from respkv.search.approximation import without_exact, words_to_store
 from respkv.search.cluster.catalog import NoIndexError
 from respkv.search.definitions import Definition, parse_definition
+from respkv.search.initial_scan import with_start
 from respkv.transport.steps import Step, Steps
 
 DELETED_PER_ROUND: Final = 250
@@ -29,8 +30,12 @@ def create(request: Request) -> Steps:
     """Creates an index of the hashes or JSON documents whose keys have certain prefixes."""
     context, name, given = request.context, request.words[1], request.words[2:]
     definition = parse_definition(name, without_exact(given))
-    marked = words_to_store(definition, is_exact=len(definition.words) < len(given))
+    is_exact = len(definition.words) < len(given)
+    definition = with_start(definition, stamp=context.cluster.clock.next())
+    marked = words_to_store(definition, is_exact=is_exact)
     check_rights(request, definition, READ)
+    if definition.options_since_0_8_0 and (obstacle := context.upgrades.obstacle_to_release((0, 8))):
+        raise ClientError(f"{definition.options_since_0_8_0[0]} needs respkv 0.8.0 on all nodes, but {obstacle}")
     if definition.needs_newer_format:
         yield from context.upgrades.require(formats.NEWER_INDEXES, "this definition of an index")
     place = database_of(request.prefix), name
@@ -68,8 +73,8 @@ def drop_index(request: Request) -> Steps:
     try:
         return (yield from _drop(request, deletes_keys=_has_option(request, b"DD")))
     except NoIndexError:
-        # redis-om for Node.js compares the whole reply with "Unknown index name", so it cannot begin with ERR.
-        raise ClientError("index name", code="Unknown") from None
+        # Redis OM for Node.js compares the whole reply, so it cannot begin with ERR. That for .NET needs the capital I.
+        raise ClientError("Index name", code="Unknown") from None
 
 
 @_index_command("FT.DROP index [KEEPDOCS]", flags="write", since="1.0.0", categories="dangerous")

@@ -1,4 +1,4 @@
-"""FT.SEARCH, and how every query finds its index and begins."""
+"""FT.SEARCH and FT.TAGVALS, and how every query finds its index and begins."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from respkv.engine.declare import command
 from respkv.engine.spec import READ
 from respkv.engine.table import COMMANDS
 from respkv.errors import ClientError
+from respkv.resp.writer import bulk_set
 from respkv.search.cluster.questions import Target, digest_of
 from respkv.search.definitions import Definition
 from respkv.transport.steps import Step, Steps
@@ -78,3 +79,13 @@ def search(request: Request) -> Steps:
     """Returns the documents that match a query."""
     words = query_words(request)
     return run_query(request, lambda queries, target: queries.search(target, words, resp=request.resp))
+
+
+@_query_command("FT.TAGVALS index field", since="1.0.0")
+def tag_values(request: Request) -> Steps:
+    """Returns the distinct values of a TAG field."""
+
+    def ask(queries: Queries, target: Target) -> Steps:
+        return bulk_set((yield from queries.tags(target, request.words[2])), request.resp)
+
+    return run_query(request, ask)

@@ -16,7 +16,7 @@ from respkv.node.membership.positions import POSITION
 from respkv.node.peers.late_calls import WAITS, LateCalls
 from respkv.node.peers.lost_answers import ANSWERED, LostAnswers
 from respkv.pubsub.subscriptions import SUBSCRIPTIONS
-from respkv.transport.rpc_methods import RpcHandler
+from respkv.transport.rpc_methods import UNKNOWN_RPC, RpcHandler
 from respkv.transport.steps import RpcRequest
 
 AT_ONCE = frozenset((SPREAD_CONFIG.name, WAITS.name, ANSWERED.name, SUBSCRIPTIONS.name, SUMMARIES.name, POSITION.name))
@@ -59,7 +59,7 @@ class RpcServer:
         if request.name != COMMANDS.name and request.source != self._coordinator.me:
             self.lost_answers.watch(request)
         if request.name not in self._handlers:
-            request.answer(b"-ERR unknown call\r\n")
+            request.answer(UNKNOWN_RPC)
         elif request.name in AT_ONCE:
             self._handle(request)
         elif not self.late_calls.keeps(request):

@@ -65,7 +65,7 @@ from respkv.repair.anti_entropy.spilled_runs import SpilledRuns
 from respkv.resp.writer import OK
 from respkv.storage.log_format import LOG_HINTS
 from respkv.transport.bounds import transfer_s
-from respkv.transport.rpc_methods import RAW, Answer, Argument, RpcHandler, RpcMethod, packed
+from respkv.transport.rpc_methods import RAW, UNKNOWN_RPC, Answer, Argument, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Pause, Rest, Result, Rpc, RpcRequest, Step, Steps, Until
 from respkv.versions.records import ABSENT, VERSION_BYTES, is_identity
 
@@ -78,8 +78,6 @@ CELLS_LISTED: Final = 16
 """A range with at most this many cells is sent in full, instead of being divided further."""
 CELLS_LISTED_TO_EMPTY: Final = 256
 """Replaces `CELLS_LISTED` for a range in which A has no cells."""
-UNKNOWN_RPC: Final = b"-ERR unknown call\r\n"
-"""The answer of an earlier release that lacks the RPC."""
 TAKE_S: Final = 600.0
 """The time limit for a peer to pull one collection. If the peer dies, the broken link ends the RPC earlier."""
 TAKING: Final = b"-BUSY this node takes this collection from another one\r\n"

@@ -73,13 +73,13 @@ class Build:
     def _note(self, partition: int, rows: Rows) -> Generator[Step, Any, None]:
         """Queue the keys that each index covers.
 
-        The records may be stale. That is safe: an index only looks at their type, and the feed reports later changes.
+        The records may be stale. That is safe: the index reads each key again, and the feed reports later changes.
         """
         for start in range(0, len(rows) or 1, ROWS_PER_TURN):
             some = rows[start : start + ROWS_PER_TURN]
             for index in self._wanted():
                 for key, record in some:
-                    if index.definition.covers(shown(key)):
+                    if index.definition.covers(shown(key)) and not index.skips(record):
                         index.follow(partition, key, record)
                 self._turn_share += len(some) / ROWS_PER_TURN + NAMES_PER_VISIT / NAMES_PER_TURN
                 if self._turn_share >= 1:

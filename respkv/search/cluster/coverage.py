@@ -44,7 +44,7 @@ from respkv.search.cluster.questions import (
 )
 from respkv.search.results import UPGRADED_ONLY, Upgrade
 from respkv.transport.backoff import Backoff
-from respkv.transport.rpc_methods import RpcMethod
+from respkv.transport.rpc_methods import UNKNOWN_RPC, RpcMethod
 from respkv.transport.steps import Pause, Step
 
 Answer = TypeVar("Answer")
@@ -183,6 +183,8 @@ def _why(node: NodeId, answer: bytes | None) -> ClientError:
         return QuorumTimeoutError(f"node {node[:8]} did not answer in time")
     if answer.startswith(b"-ERR Unknown argument `%b`" % UPGRADED_ONLY):
         return OutdatedError(node)
+    if answer == UNKNOWN_RPC:
+        return OutdatedError(node, "an earlier release of respkv, which lacks this command")
     return error_from(answer)
 
 

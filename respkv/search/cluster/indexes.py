@@ -26,7 +26,7 @@ from respkv.search.alterations import is_wider
 from respkv.search.cluster.building import Build
 from respkv.search.cluster.catalog import Place
 from respkv.search.cluster.local_index import LocalIndex, TurnEffort
-from respkv.search.cluster.questions import FIND, STATUS, Question
+from respkv.search.cluster.questions import FIND, STATUS, TAGS, Question
 from respkv.search.cluster.stand_ins import can_answer
 from respkv.search.definitions import NUMBER_BYTES, Definition
 from respkv.storage.changes import Change
@@ -89,6 +89,8 @@ class Indexes:
             return None
         if method == STATUS.name:
             return None if wider.is_closed else former
+        if method == TAGS.name:
+            return former if set(question.words) <= former.definition.by_name.keys() else None
         is_able = can_answer(former.definition, wider.definition, question.words, is_aggregation=method != FIND.name)
         return former if is_able else None
 

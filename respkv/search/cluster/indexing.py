@@ -20,7 +20,7 @@ from respkv.errors import ClientError
 from respkv.leader.executor import Executor
 from respkv.search.cluster.catalog import Catalog, Place
 from respkv.search.cluster.cursor_store import ClientConnection, CursorStore
-from respkv.search.cluster.questions import FIND, GATHER, LOADING, REDUCE, STATUS, Question
+from respkv.search.cluster.questions import FIND, GATHER, LOADING, REDUCE, STATUS, TAGS, Question
 from respkv.search.cluster.slices import Slices
 from respkv.transport.rpc_methods import RpcHandler
 from respkv.transport.steps import RpcRequest, Step, Until
@@ -155,7 +155,8 @@ class Indexing:
         }
 
     def rpc_handlers(self) -> list[RpcHandler]:
-        served = [method.served_by(partial(self._serve, method.name)) for method in (FIND, GATHER, REDUCE, STATUS)]
+        methods = FIND, GATHER, REDUCE, STATUS, TAGS
+        served = [method.served_by(partial(self._serve, method.name)) for method in methods]
         return [*served, *self.cursors.rpc_handlers()]
 
     def _serve(self, name: str, request: RpcRequest, question: Question) -> None:

@@ -26,7 +26,7 @@ from respkv.search.index import Index
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
-from respkv.versions.records import FOREVER, hidden_from_ms, is_collection_of, is_visible
+from respkv.versions.records import FOREVER, hidden_from_ms, is_collection_of, is_visible, stamp_of
 
 SLICE_US = 4000
 TURN_US: Final = 16_000
@@ -135,6 +135,11 @@ class LocalIndex:
         if is_collection_of(record, self._kind) or key in self.rows:
             self._note(partition, key)
 
+    def skips(self, record: bytes) -> bool:
+        """Return whether a record is a document that SKIPINITIALSCAN leaves out (see `initial_scan`)."""
+        start = self.definition.start_stamp
+        return start is not None and is_collection_of(record, self._kind) and stamp_of(record) < start
+
     def _note(self, partition: int, key: bytes) -> None:
         if key not in self._partitions:
             self._partitions[key] = partition
@@ -195,7 +200,7 @@ class LocalIndex:
         """Bring the row of a key up to date. Returns about how many bytes were read."""
         store, now_ms, held = self._store, self._turn.wall_ms, None
         record = store.held(partition, key)
-        if is_collection_of(record, self._kind) and is_visible(record, now_ms):
+        if is_collection_of(record, self._kind) and is_visible(record, now_ms) and not self.skips(record):
             if self.definition.is_json:
                 held = documents.read_json(store, partition, key, now_ms=now_ms)
             else:

@@ -29,13 +29,15 @@ from respkv.search.cluster import documents
 from respkv.search.cluster.catalog import Catalog
 from respkv.search.cluster.coverage import Coverage
 from respkv.search.cluster.cursor_store import Cursor, Rows
-from respkv.search.cluster.questions import FIND, GATHER, REDUCE, STATUS, OutdatedError, Question, Target
+from respkv.search.cluster.questions import FIND, GATHER, REDUCE, STATUS, TAGS, OutdatedError, Question, Target
 from respkv.search.cluster.slices import Slices
 from respkv.search.cluster.walks import Page, Walk, check_reach
+from respkv.search.definitions import TAG
 from respkv.search.effort import Effort, Sliced, consumed
 from respkv.search.expressions import Row
 from respkv.search.info import info_reply
 from respkv.search.matching import recheck
+from respkv.search.query_reader import field_named
 from respkv.search.query_tree import Search
 from respkv.search.requests import Aggregation, parse_aggregate, parse_search
 from respkv.search.results import (
@@ -51,6 +53,7 @@ from respkv.search.results import (
 )
 from respkv.search.sinks import TIE, is_about_rows
 from respkv.search.steps import Group
+from respkv.search.tag_values import join_tags
 from respkv.search.walk_plan import WalkPlan, has_filter, plan_walk
 from respkv.transport.rpc_methods import RpcMethod
 from respkv.transport.steps import Lead, Step, Steps
@@ -203,6 +206,12 @@ class Queries:
         statistics = add_statistics([answer.statistics for answer in answers])
         progress = min([answer.built_share for answer in answers])
         return info_reply(target.definition, statistics, progress, is_resp3=resp == 3, cursors=cursors)
+
+    def tags(self, target: Target, name: bytes) -> Generator[Step, Any, list[bytes]]:
+        """Return the distinct tags of a field, in order."""
+        field_named(target.definition, name, TAG)
+        answers = yield from self._coverage.ask(TAGS, target.question([name]), target.partitions)
+        return (yield from self._slices.run(join_tags(answers)))
 
     def some_keys(self, target: Target, count: int) -> Generator[Step, Any, tuple[int, list[bytes]]]:
         """Return the number of documents in an index, and the stored names of up to `count` of them."""

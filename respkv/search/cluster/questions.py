@@ -79,6 +79,8 @@ GATHER: Final = RpcMethod("index-gather", argument=packed(Question), answer=pack
 """Returns the hits of an FT.AGGREGATE that needs the documents."""
 REDUCE: Final = RpcMethod("index-reduce", argument=packed(Question), answer=packed(Partial))
 STATUS: Final = RpcMethod("index-status", argument=packed(Question), answer=packed(Status))
+TAGS: Final = RpcMethod("index-tags", argument=packed(Question), answer=packed(list[bytes]))
+"""Returns the tags of the field that the only word names. Release 0.7.0 lacks it."""
 
 
 def digest_of(words: Words) -> int:
@@ -97,7 +99,7 @@ def unpack_partitions(packed_bits: bytes) -> frozenset[int]:
 
 
 class OutdatedError(RefusalError):
-    """A node runs release 0.6.0, and the query asks for a later one."""
+    """A node runs an earlier release than the query needs."""
 
-    def __init__(self, node: NodeId) -> None:
-        super().__init__(f"node {node[:8]} runs respkv 0.6.0, which answers this query wrongly. Upgrade that node")
+    def __init__(self, node: NodeId, release: str = "respkv 0.6.0, which answers this query wrongly") -> None:
+        super().__init__(f"node {node[:8]} runs {release}. Upgrade that node")

@@ -40,13 +40,15 @@ from respkv.search.cluster.questions import (
     QUERY_TIMEOUTS,
     REDUCE,
     STATUS,
+    TAGS,
     Question,
     Status,
     unpack_partitions,
 )
 from respkv.search.cluster.slices import Slices
-from respkv.search.definitions import NUMERIC
+from respkv.search.definitions import NUMERIC, TAG
 from respkv.search.effort import Sliced
+from respkv.search.query_reader import field_named
 from respkv.search.query_tree import Search
 from respkv.search.requests import parse_aggregate, parse_search
 from respkv.search.results import UPGRADED_ONLY, Upgrade
@@ -225,6 +227,9 @@ def _work_for(
         raise NoQuorumError(f"the index '{as_text(definition.name)}' was dropped on a node")
     if name == STATUS.name:
         return STATUS.encode_answer(Status(rows.statistics(partitions, turn.wall_ms), index.progress))
+    if name == TAGS.name:
+        field = field_named(definition, b"".join(question.words), TAG)
+        return TAGS.encode_answer((yield from rows.tags(field, partitions=partitions, now_ms=turn.wall_ms)))
     is_as_0_6_0 = question.words[-1:] != [UPGRADED_ONLY]
     aggregation = None if name == FIND.name else parse_aggregate(definition, question.words, is_as_0_6_0=is_as_0_6_0)
     search = aggregation.search if aggregation else parse_search(definition, question.words, is_as_0_6_0=is_as_0_6_0)

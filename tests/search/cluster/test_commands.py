@@ -110,7 +110,7 @@ def test_an_index_is_created_once_and_dropped_with_or_without_its_documents():
         + """
         1 FT.CREATE books SCHEMA other TAG -> -ERR Index already exists
         1 FT.DROPINDEX books | FT._LIST | DBSIZE -> OK [] 4
-        2 FT.DROPINDEX books -> -Unknown index name
+        2 FT.DROPINDEX books -> -Unknown Index name
         2 FT.DROP books -> -ERR Unknown index name: no such index, 'books' not found
         2 FT.CREATE books PREFIX 1 book: SCHEMA note TAG -> OK
         0 FT.SEARCH books @note:{first} NOCONTENT | FT._LIST -> [1 book:1] [books]
