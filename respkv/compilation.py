@@ -185,13 +185,17 @@ class _CompiledFinder(MetaPathFinder):
         )
 
 
+def is_turned_off() -> bool:
+    return os.environ.get(SWITCH) == "no"
+
+
 def load_compiled() -> None:
     """Load hot modules in their compiled form from now on, if there is one of exactly the present sources."""
     if any(isinstance(finder, _CompiledFinder) for finder in sys.meta_path):
         return
     # Without source files, as in a zip archive, there is nothing to compare with.
     with contextlib.suppress(OSError):
-        if os.environ.get(SWITCH) != "no" and _compiled_root().is_dir() and (folder := compiled_folder()).is_dir():
+        if not is_turned_off() and _compiled_root().is_dir() and (folder := compiled_folder()).is_dir():
             sys.meta_path.insert(0, _CompiledFinder(folder))
 
 

@@ -11,9 +11,18 @@ import time
 from pathlib import Path
 
 from respkv.cli import extras, processes
-from respkv.cli.output import EXIT_OK, complain
-from respkv.compilation import SWITCH, CompileError, compile_sources, compiled_folder, is_compiled_with_present_tools
+from respkv.cli.output import EXIT_OK, complain, own_command
+from respkv.compilation import (
+    SWITCH,
+    CompileError,
+    compile_sources,
+    compiled_folder,
+    is_compiled_with_present_tools,
+    is_turned_off,
+)
 from respkv.errors import RefusedError
+
+UNCOMPILED = "uncompiled code, which is up to 2.5 times slower"
 
 
 def run_compile() -> int:
@@ -65,8 +74,20 @@ def what_compiling_lacks() -> str | None:
     return None
 
 
+def note_for_up(*, is_compiling: bool) -> str | None:
+    """Return the line of `respkv up` about nodes that run the sources, or None if they run compiled code."""
+    if is_turned_off():
+        return f"The nodes run {UNCOMPILED}, because of {SWITCH}=no."
+    command = f"`{own_command()} compile`"
+    if is_compiling:
+        return f"The nodes run {UNCOMPILED}. {command} now runs in the background, for their next start."
+    if compiled_folder().is_dir():
+        return None
+    return f"The nodes run {UNCOMPILED}. {command} fixes that, but {what_compiling_lacks()}"
+
+
 def compile_in_background(log_path: Path) -> subprocess.Popen[bytes] | None:
     """Start to compile at the lowest priority, unless that is done, turned off or impossible."""
-    if os.environ.get(SWITCH) == "no" or compiled_folder().is_dir() or what_compiling_lacks():
+    if is_turned_off() or compiled_folder().is_dir() or what_compiling_lacks():
         return None
     return processes.start(["nice", "-n", "19", *processes.respkv_command("compile")], log_path=log_path)

@@ -10,6 +10,7 @@ from rich.console import RenderableType
 from rich.table import Table
 from rich.text import Text
 
+from respkv.cli.compilation import UNCOMPILED
 from respkv.cli.output import (
     EXIT_OK,
     EXIT_PROBLEM,
@@ -27,7 +28,9 @@ from respkv.cli.status_summary import summary
 from respkv.cli.status_warnings import release_notes, warnings
 from respkv.client.connection import Address, connect, explained, report_of
 from respkv.client.units import UNKNOWN, show_bytes, show_count, show_duration, show_share
+from respkv.cluster.overview import DISABLED, INTERPRETED
 from respkv.commands.cluster.reports import Node, Status
+from respkv.compilation import SWITCH
 from respkv.placement.ring import DEFAULT_REGION
 
 STYLES = {"up": "green", "suspect": "yellow", "down": "bold red"}
@@ -64,7 +67,8 @@ def show_status(
     else:
         listed = shard_table(status) if with_shards else []
         tables = table(status), *regions(status), *databases(status), *listed, *summary_lines(status)
-        print_parts(headline(status), *tables, *addressed_parts(warnings(status), address), *release_notes(status))
+        notes = *release_notes(status), *code_notes(status)
+        print_parts(headline(status), *tables, *addressed_parts(warnings(status), address), *notes)
     return EXIT_PROBLEM if alarms else exit_code(status)
 
 
@@ -173,6 +177,18 @@ def summary_lines(status: Status) -> list[Text]:
     return [
         Text(f"{line.title}: {line.text}", style="yellow" if line.needs_attention else "") for line in summary(status)
     ]
+
+
+def code_notes(status: Status) -> list[Text]:
+    """Return one line if nodes report that they run the sources. It is no warning, so `--strict` ignores it."""
+    present = [node for node in status.nodes if not node.has_left]
+    slow = [node for node in present if node.code in {INTERPRETED, DISABLED}]
+    if not slow:
+        return []
+    names = "all nodes" if len(slow) == len(present) else ", ".join(node.name for node in slow)
+    remedies = {INTERPRETED: "run `respkv compile` in their installation", DISABLED: f"unset {SWITCH}"}
+    steps = ", ".join(text for code, text in remedies.items() if any(node.code == code for node in slow))
+    return [Text(f"[INFO] {UNCOMPILED}, runs on {names}: {steps}, and restart them")]
 
 
 def shown_state(node: Node) -> str:

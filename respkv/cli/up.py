@@ -14,7 +14,7 @@ import redis
 import typer
 
 from respkv.cli import extras, processes
-from respkv.cli.compilation import compile_in_background
+from respkv.cli.compilation import compile_in_background, note_for_up
 from respkv.cli.legacy import Restart
 from respkv.cli.local_cluster import (
     NODES_MAX,
@@ -240,8 +240,8 @@ class Supervisor:
             for line in unmet_directives(self._cluster, next(iter(self._running))):
                 say(line)
             self._compiler = compile_in_background(self._cluster.folder / "compile.log")
-            if self._compiler is not None:
-                say("Compiling for more speed in the background. Nodes use it from their next start on.")
+            if note := note_for_up(is_compiling=self._compiler is not None):
+                say(note)
 
     def _banner(self, *, took_s: float) -> str:
         nodes, running_count = self._nodes, len(self._running)

@@ -1,4 +1,4 @@
-"""What a node publishes of its memory, its search indexes and its set-aside data, for `respkv status`. Pure.
+"""What a node publishes of its process, memory, search indexes and set-aside data, for `respkv status`. Pure.
 
 These figures share one value, because a node can publish only `APPLICATION_KEYS_MAX` of them.
 """
@@ -12,13 +12,20 @@ from typing import Final, NamedTuple
 
 from respkv.cluster.published import decode_numbers
 
-MARKS_MAX: Final = 12
+MARKS_MAX: Final = 11
 """How many indexes each of the two lists names, so that the text fits into a published value."""
 SIGNIFICANT_BITS: Final = 7
 """Sizes in use are rounded down to these, so that an idle node publishes nothing new."""
 SET_ASIDE_MIB_MAX: Final = 9_999_999
 _SET_ASIDE: Final = re.compile(r"([0-9]{1,7})([rk])")
 """MiB, and whether the data is redundant or must be kept. Release 0.7.0 neither publishes nor reads this part."""
+COMPILED: Final = "compiled"
+INTERPRETED: Final = "interpreted"
+DISABLED: Final = "disabled"
+"""The node runs the sources because its environment turns compiled code off."""
+_CODES: Final = {code[0]: code for code in (COMPILED, INTERPRETED, DISABLED)}
+_START: Final = re.compile(r"([0-9]{1,12})([a-z])")
+"""Unix seconds, and the first letter of the kind of code. Release 0.7.0 neither publishes nor reads this part."""
 
 
 class Overview(NamedTuple):
@@ -35,6 +42,10 @@ class Overview(NamedTuple):
     """While its disk is nearly full: what the data takes that it has set aside. Rounded up to whole MiB."""
     is_set_aside_redundant: bool = False
     """Whether the other replicas that are up and complete have every acknowledged write."""
+    started_unix_s: int = 0
+    """When the process started, by the time that the node uses now. Its clock may have been wrong back then."""
+    code: str | None = None
+    """COMPILED, INTERPRETED or DISABLED. None if the node publishes neither this nor its start."""
 
 
 def mark_of_index(place: tuple[int, bytes]) -> str:
@@ -48,20 +59,22 @@ def _rounded(size_bytes: int) -> int:
 
 
 def encode_overview(overview: Overview) -> str:
-    used, used_max, process, process_max, building, lacking, set_aside_bytes, is_redundant = overview
+    used, used_max, process, process_max, building, lacking, set_aside_bytes, is_redundant, started_s, code = overview
     sizes = f"{_rounded(used)},{used_max},{_rounded(process)},{_rounded(process_max)}"
     parts = [sizes, ",".join(sorted(building)[:MARKS_MAX]), ",".join(sorted(lacking)[:MARKS_MAX])]
-    if set_aside_bytes:
-        parts.append(f"{min(math.ceil(set_aside_bytes / 2**20), SET_ASIDE_MIB_MAX)}{'r' if is_redundant else 'k'}")
+    set_aside = f"{min(math.ceil(set_aside_bytes / 2**20), SET_ASIDE_MIB_MAX)}{'r' if is_redundant else 'k'}"
+    parts += [set_aside if set_aside_bytes else "", f"{started_s}{code[0]}" if code else ""]
     return ";".join(parts)
 
 
 def decode_overview(text: object) -> Overview | None:
-    sizes, building, lacking, set_aside, *_ = f"{text};;;".split(";")
+    sizes, building, lacking, set_aside, start, *_ = f"{text};;;;".split(";")
     if (numbers := decode_numbers(sizes, count=4)) is None:
         return None
     used, used_max, process, process_max = numbers
     overview = Overview(used, used_max, process, process_max, _marks_in(building), _marks_in(lacking))
+    if found := _START.fullmatch(start):
+        overview = overview._replace(started_unix_s=int(found[1]), code=_CODES.get(found[2]))
     if found := _SET_ASIDE.fullmatch(set_aside):
         return overview._replace(set_aside_bytes=int(found[1]) << 20, is_set_aside_redundant=found[2] == "r")
     return overview

@@ -22,7 +22,8 @@ KEYS = "keys"
 BYTES = "bytes"
 """The estimated size of their names and values."""
 SIZES = tuple(f"db{number}" for number in range(DATABASES))
-"""For each database KEYS,BYTES: the size of its copy. Missing as long as it never had keys."""
+"""For each database KEYS,BYTES, the size of its copy, and then the numbers of `SizeDetails`. Missing as long as it
+never had keys."""
 HINTS = "hints"
 """ID:COUNT,ID:COUNT,...: the hints that it holds for each owner, by the first digits of their ids."""
 AWAY = "away"
@@ -125,7 +126,7 @@ ARCHIVE_ROLE = "archive_role"
 """ROLE,URL_DIGEST,CLAIM,START (see `engine.archiving`). CLAIM is 1 while RESPKV CLAIM-ARCHIVE is in force, and START is
 `Report.starts_ms`. Release 0.6.0 ignores it."""
 OVERVIEW = "overview"
-"""USED,MAX,PROCESS,MAX;MARK,...;MARK,...[;SET_ASIDE]: see `cluster.overview`. Releases up to 0.6.0 publish none."""
+"""USED,MAX,PROCESS,MAX;MARK,...;MARK,...;SET_ASIDE;START: see `cluster.overview`. Releases up to 0.6.0 publish none."""
 RANKS = "ranks"
 """DATABASE:RANK,...: see `cluster.ranks`. Missing until the node first steps down. Release 0.6.0 ignores it."""
 ID_DIGITS = 8
@@ -263,6 +264,26 @@ def decode_size(text: object) -> tuple[int, int]:
     """Return the keys and bytes of a database, or zeros if nothing valid was published."""
     keys, size = decode_numbers(text, count=2) or (0, 0)
     return keys, size
+
+
+class SizeDetails(NamedTuple):
+    """The further numbers of a value of SIZES. Releases up to 0.7.0 neither publish nor read them."""
+
+    expires: int
+    subexpiry: int
+    """As in INFO keyspace: how many of the keys expire, and how many are hashes with fields that expire."""
+    led_keys: int
+    led_partitions: int
+    """The keys of the spread partitions that the node leads, and the number of these partitions."""
+
+
+def encode_size(*, keys: int, size_bytes: int, details: SizeDetails) -> str:
+    return ",".join(map(str, (keys, size_bytes, *details)))
+
+
+def decode_size_details(text: object) -> SizeDetails:
+    """Return zeros if nothing valid was published."""
+    return SizeDetails(*(decode_numbers(text, count=6) or [0] * 6)[2:])
 
 
 def encode_groups(groups: Iterable[int]) -> int | str:

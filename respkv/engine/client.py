@@ -72,6 +72,7 @@ class Client(ReplyQueue):
         "id",
         "is_dismissed",
         "is_lost",
+        "is_paused",
         "is_restricted",
         "last_active",
         "last_command",
@@ -157,6 +158,8 @@ class Client(ReplyQueue):
         """How it is told of changes to keys that it has read, or None."""
         self.unblock: Callable[[bytes], None] | None = None
         """While a command like BLPOP waits: ends it with this reply. An empty one means that the client is gone."""
+        self.is_paused = False
+        """Whether its next command waits for the end of CLIENT PAUSE."""
         self.closing = self.is_dismissed = False
         """Whether the connection is closed after the replies that are pending, and whether that is because the node
         stops."""
@@ -182,6 +185,11 @@ class Client(ReplyQueue):
     @property
     def database(self) -> int:
         return database_of(self.prefix)
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether INFO and CLIENT LIST show it as blocked. As in Redis, that includes a pause."""
+        return self.unblock is not None or self.is_paused
 
     @property
     def is_internal(self) -> bool:
@@ -316,7 +324,7 @@ def _type_of(client: Client) -> bytes:
 def _flags_of(client: Client) -> str:
     letters = {
         "P": bool(client.topics),
-        "b": client.unblock is not None,
+        "b": client.is_blocked,
         "x": client.transaction is not None,
         "c": client.closing,
         "U": is_unix_address(client.address),

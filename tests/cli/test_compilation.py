@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from respkv import compilation
-from respkv.cli.compilation import compile_in_background, what_compiling_lacks
+from respkv.cli.compilation import compile_in_background, note_for_up, what_compiling_lacks
 from tests.support.command_line import respkv
 
 HOT = compilation.HOT
@@ -103,6 +103,19 @@ def test_up_does_not_compile_without_a_compiler(monkeypatch: pytest.MonkeyPatch,
     monkeypatch.setenv("CC", "no-such-compiler -O2")
     assert "no-such-compiler" in what_compiling_lacks()
     assert compile_in_background(tmp_path / "compile.log") is None
+
+
+def test_up_mentions_uncompiled_code(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.delenv(compilation.SWITCH, raising=False)
+    monkeypatch.setenv("CC", "no-such-compiler")
+    monkeypatch.setenv("RESPKV_COMMAND", "respkv")
+    monkeypatch.setattr(sys, "prefix", str(tmp_path))
+    assert "`respkv compile` fixes that, but the C compiler `no-such-compiler`" in note_for_up(is_compiling=False)
+    assert "`respkv compile` now runs in the background" in note_for_up(is_compiling=True)
+    compilation.compiled_folder().mkdir(parents=True)
+    assert note_for_up(is_compiling=False) is None
+    monkeypatch.setenv(compilation.SWITCH, "no")
+    assert note_for_up(is_compiling=False).endswith("because of RESPKV_COMPILED=no.")
 
 
 @pytest.mark.slow

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from respkv.cli.output import print_parts
-from respkv.cli.status import exit_code, headline, table
+from respkv.cli.status import code_notes, exit_code, headline, table
 from respkv.cli.status_warnings import release_notes, warnings
 from respkv.cluster.advice import IF_GONE
 from respkv.commands.cluster.reports import Cluster, Memory, Node, Status
@@ -43,6 +43,21 @@ def test_the_table(capsys: pytest.CaptureFixture[str]) -> None:
         "down n2 127.0.0.1:7002 25.0% ? ? 12.4k 14.1 - ?",
         "[WARN] 1 node down: writes with W=2 are refused, because only 1 of the nodes can count for it (12.4k hints)",
     ]
+
+
+def test_uncompiled_code_gets_one_line_that_is_no_warning() -> None:
+    def notes(*codes: str | None) -> list[str]:
+        status = status_of(*["up"] * len(codes))
+        nodes = [msgspec.structs.replace(node, code=code) for node, code in zip(status.nodes, codes, strict=True)]
+        assert warnings(Status(status.cluster, nodes)) == warnings(status)
+        return [line.plain for line in code_notes(Status(status.cluster, nodes))]
+
+    start = "[INFO] uncompiled code, which is up to 2.5 times slower, runs on"
+    assert notes("compiled", None) == []
+    assert notes("compiled", "interpreted", None) == [
+        f"{start} n1: run `respkv compile` in their installation, and restart them"
+    ]
+    assert notes("disabled", "disabled") == [f"{start} all nodes: unset RESPKV_COMPILED, and restart them"]
 
 
 def test_a_warning_says_how_long_the_disks_last_while_dead_keys_are_kept() -> None:

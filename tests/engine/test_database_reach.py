@@ -14,15 +14,15 @@ WITHOUT_KEYS = {
         ASKING AUTH DISCARD ECHO HELLO MULTI PING QUIT READONLY READWRITE REPLCONF RESET UNWATCH WAIT WAITAOF
         CLIENT|* RESPKV|LAST RESPKV|QUORUM RESPKV|REDIRECT""",
     "check what they run or name": "EXEC SELECT PUBLISH SPUBLISH SUBSCRIBE SSUBSCRIBE",
-    "leave out other databases": "MONITOR PSUBSCRIBE PUBSUB|* SLOWLOG|* RESPKV|HOT RESPKV|LARGE",
-    "need all databases in their handler": "SYNC RESPKV|MOMENT",
+    "leave out other databases": "MONITOR PSUBSCRIBE PUBSUB|* SLOWLOG|* RESPKV|HOT RESPKV|LARGE RESPKV|STATUS",
+    "need all databases in their handler": "SYNC RESPKV|MOMENT SHUTDOWN",
     "are about what all databases share": "ACL|* FUNCTION|* SCRIPT|* PUNSUBSCRIBE SUNSUBSCRIBE UNSUBSCRIBE",
     "name no key and return no value": """
-        BGSAVE INFO LASTSAVE PSYNC ROLE SAVE SHUTDOWN TIME COMMAND|* CONFIG|* LATENCY|* MODULE|* SENTINEL|*
+        INFO LASTSAVE PSYNC ROLE TIME COMMAND|* CONFIG|* LATENCY|* MODULE|* SENTINEL|*
         MEMORY|DOCTOR MEMORY|MALLOC-STATS MEMORY|PURGE MEMORY|STATS
         RESPKV|CANCEL RESPKV|CLAIM-ARCHIVE RESPKV|FORGET RESPKV|FORMAT RESPKV|FOUND RESPKV|HINTS RESPKV|JOIN
         RESPKV|LATENCY RESPKV|LEAVE RESPKV|REBALANCE RESPKV|REBUILD RESPKV|RECOVER RESPKV|REPAIR RESPKV|RESET
-        RESPKV|RING RESPKV|STATUS RESPKV|WEIGHT
+        RESPKV|RING RESPKV|WEIGHT
         CLUSTER|ADDSLOTS CLUSTER|ADDSLOTSRANGE CLUSTER|BUMPEPOCH CLUSTER|COUNT-FAILURE-REPORTS CLUSTER|DELSLOTS
         CLUSTER|DELSLOTSRANGE CLUSTER|FAILOVER CLUSTER|FLUSHSLOTS CLUSTER|FORGET CLUSTER|INFO CLUSTER|KEYSLOT
         CLUSTER|LINKS CLUSTER|MEET CLUSTER|MIGRATION CLUSTER|MYID CLUSTER|MYSHARDID CLUSTER|NODES CLUSTER|REPLICAS
@@ -38,10 +38,12 @@ NAMING_OTHERS = {
     "connection/basic.py": "SELECT declares its database, and each command after RESET is checked",
     "keys/scan.py": "FLUSHALL declares that it uses all",
     "keys/rename.py": "MOVE and COPY declare their databases",
-    "server/info.py": "counts",
+    "server/acl.py": "ACL LOG leaves out the keys of other databases",
+    "server/info_keyspace.py": "counts",
     "server/latency.py": "SLOWLOG leaves out other databases",
     "server/memory.py": "counts",
     "server/moments.py": "it needs all databases",
+    "server/snapshots.py": "SHUTDOWN SAVE needs all databases",
     "transactions.py": "EXEC only looks at which databases its commands use, and each of them was checked when queued",
 }
 """The files of commands that can name a database other than the selected one, and why that is allowed."""

@@ -106,6 +106,9 @@ CONVERSATIONS = {
         1 RESPKV MOMENT BEGIN | REPLCONF rdb-only 1 | SYNC -> -NOPERM ... alldbs... OK -NOPERM ... alldbs...
         1 INFO stats -> ...acl_access_denied_db:5...
         0 KEYS * -> [k]""",
+    "snapshots": f"""
+        1 SELECT 1 | SAVE | BGSAVE | BGSAVE CANCEL | SHUTDOWN SAVE | PING -> OK {" ".join([DENIED] * 4)} PONG
+        1 INFO stats -> ...acl_access_denied_db:4...""",
     "rules change": f"""
         1 SELECT 1 | SET k v | GET k -> OK OK v
         2 AUTH team x | SELECT 1 | MULTI | GET k -> OK OK OK QUEUED
@@ -144,6 +147,25 @@ CONVERSATIONS = {
 @pytest.mark.parametrize("name", CONVERSATIONS)
 def test_conversation(name: str) -> None:
     play(World(3), f"0 {TEAM} | SET k secret -> OK OK\n1 AUTH team x -> OK\n{CONVERSATIONS[name]}")
+
+
+def test_reports_name_no_index_and_no_key_of_another_database() -> None:
+    world = World(1)
+    admin, team, other = world.connect(), world.connect(), world.connect()
+    admin.ask(TEAM, "ACL SETUSER other on nopass +@all")
+    team("AUTH", "team", "x")
+    other("AUTH", "other", "x")
+    for number in (1, 3):
+        admin.ask(f"SELECT {number}", f"FT.CREATE index{number} SCHEMA t TAG")
+        other.ask(f"SELECT {number}", f"GET key{number}")
+
+    def names(client: Connection) -> list[bytes]:
+        return re.findall(rb"(?:index|key)[13]", client.ask("RESPKV STATUS", "ACL LOG"))
+
+    assert names(admin) == [b"index1", b"index3", b"key3", b"key1"]
+    assert names(team) == [b"index1", b"key1"]
+    team("ACL", "LOG", "RESET")
+    assert names(admin) == [b"index1", b"index3", b"key3"]
 
 
 @pytest.mark.slow

@@ -23,6 +23,10 @@ def _size_on(context: Context, node: NodeId, database: int) -> tuple[int, int]:
     return published.decode_size(context.membership.application_value(node, published.SIZES[database]))
 
 
+def _details_on(context: Context, node: NodeId, database: int) -> published.SizeDetails:
+    return published.decode_size_details(context.membership.application_value(node, published.SIZES[database]))
+
+
 def databases_in_use(context: Context) -> list[Database]:
     """Return the databases that have keys or settings, or are linearizable. Formats without databases have none."""
     found = [_describe(context, number) for number in range(DATABASES)] if context.cluster.ring.together_count else []
@@ -59,7 +63,37 @@ def _size_of_copy(context: Context, holders: Sequence[NodeId], number: int) -> t
         first = table.ring.layout.partitions_behind(prefix).start
         leaders = (table.first_live[first], *table.far_leaders[first])
         return next((live[node] for node in leaders if node in live), max(live.values()))
-    return _size_of_spread(table.whole, live)
+    details = [_details_on(context, node, number) for node in live]
+    keys, size = _size_of_spread(table.whole, live)
+    # The leaders count each key once, unless they are changing, or one has not published its count.
+    if sum(each.led_partitions for each in details) == table.ring.size:
+        keys = sum(each.led_keys for each in details)
+    return keys, size
+
+
+def published_counts(context: Context, number: int) -> tuple[int, int, int]:
+    """Return the `keys`, `expires` and `subexpiry` of a whole database, as INFO keyspace names them.
+
+    The last two are scaled from the holders' copies. If all holders are down, their last figures count.
+    """
+    table = context.coordinator.table
+    holders = _holders_of(context, number)
+    asked = [node for node in holders if node in table.usable] or holders
+    copies = [_size_on(context, node, number)[0] for node in asked]
+    if not any(copies):
+        return 0, 0, 0
+    keys = (_size_of_copy(context, holders, number) or (max(copies), 0))[0]
+    details = [_details_on(context, node, number) for node in asked]
+    expires, subexpiry = sum(each.expires for each in details), sum(each.subexpiry for each in details)
+    return keys, round(keys * expires / sum(copies)), round(keys * subexpiry / sum(copies))
+
+
+def _holders_of(context: Context, number: int) -> Sequence[NodeId]:
+    """Return the nodes whose sizes describe a database: those of this region, or all replicas of a single group."""
+    table, prefix = context.coordinator.table, context.prefix_for(number)
+    if number in table.ring.linearizable and is_together(prefix):
+        return table.primaries(table.ring.layout.partitions_behind(prefix).start)
+    return _holders_in(context, table.region, number)
 
 
 def _size_of_spread(ring: Ring, sizes: dict[NodeId, tuple[int, int]]) -> tuple[int, int]:
@@ -87,11 +121,7 @@ def _describe(context: Context, number: int) -> Database | None:
     partitions = table.ring.layout.partitions_behind(prefix)
     first = partitions.start
     is_linearizable = number in table.ring.linearizable
-    holders = (
-        table.primaries(first)
-        if is_linearizable and is_together(prefix)
-        else _holders_in(context, table.region, number)
-    )
+    holders = _holders_of(context, number)
     sizes = {node: _size_on(context, node, number) for node in holders}
     families = [family for family in PER_DATABASE if family is not Databases.consistency]
     values = {family.kind: context.settings.of_database(family, number) for family in families}

@@ -6,7 +6,18 @@ import math
 from collections.abc import Iterable
 
 from respkv.cluster.members import MemberState, MemberView
-from respkv.cluster.published import CLEANUP, DONE, HINTS, MOVED_KEYS, MOVES, MOVES_SINCE, TLS_PORT, decode_progress
+from respkv.cluster.overview import decode_overview
+from respkv.cluster.published import (
+    CLEANUP,
+    DONE,
+    HINTS,
+    MOVED_KEYS,
+    MOVES,
+    MOVES_SINCE,
+    OVERVIEW,
+    TLS_PORT,
+    decode_progress,
+)
 from respkv.commands.cluster.reports import Change
 from respkv.commands.shared.ports import offered_ports
 from respkv.config.ports import SHARD
@@ -89,6 +100,19 @@ def map_ports(request: Request, members: dict[NodeId, MemberView]) -> dict[NodeI
         return ports_for(request, members)
     ports = offered_ports(request.context, SHARD)
     return {node: ports[node] for node in members if node in ports}
+
+
+def uptime_ms_of(context: Context, member: MemberView) -> int | None:
+    """Return how long the process of a member has been running, or None if it was never heard.
+
+    The generation is the reading of its clock at the start, which may have been wrong. It is only used for a node that
+    publishes no start.
+    """
+    if member.address.node == context.me:
+        return round(1000 * (context.turn.now - context.started))
+    overview = decode_overview(member.application.get(OVERVIEW))
+    started_ms = (overview.started_unix_s * 1000 if overview else 0) or member.generation
+    return max(context.turn.wall_ms - started_ms, 0) if started_ms else None
 
 
 def state_name(member: MemberView) -> str:

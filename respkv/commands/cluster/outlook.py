@@ -57,6 +57,11 @@ def set_aside_in(text: object) -> SetAside | None:
     return SetAside(bytes=overview.set_aside_bytes, is_redundant=overview.is_set_aside_redundant)
 
 
+def code_in(text: object) -> str | None:
+    overview = decode_overview(text)
+    return None if overview is None else overview.code
+
+
 def memory_in(text: object) -> Memory | None:
     overview = decode_overview(text)
     return overview and Memory(

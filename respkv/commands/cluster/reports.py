@@ -205,6 +205,8 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     memory: Memory | None = None
     set_aside: SetAside | None = None
     """None unless its disk is nearly full and holds such data."""
+    code: str | None = None
+    """`compiled`, `interpreted`, or `disabled` by RESPKV_COMPILED=no. Nodes before release 0.8.0 do not report this."""
     unfit: bool = False
     """Whether it leads only where no other replica can. False while it is down."""
     problem: Problem | None = None

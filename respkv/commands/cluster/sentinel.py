@@ -14,7 +14,7 @@ from respkv.cluster.detector import BEAT_MIN_S, SILENCE_MIN
 from respkv.cluster.members import MemberView
 from respkv.commands.cluster.failover import STEP_DOWN_TIMEOUTS, move_leader
 from respkv.commands.cluster.masters import address_for, databases_by_name, guess_master, master_of, replicas_of
-from respkv.commands.cluster.members import members_by_id, state_name
+from respkv.commands.cluster.members import members_by_id, state_name, uptime_ms_of
 from respkv.commands.shared.ports import offered_ports
 from respkv.config.founders import host_and_port
 from respkv.config.ports import SENTINEL, STANDALONE
@@ -183,7 +183,7 @@ def _entry(request: Request, member: MemberView, *, name: str, flags: str, kind:
     context = request.context
     host, port = address_for(request.connection, member, context.settings, kind=kind)
     silence_ms = str(int(1000 * context.membership.silence_s(member.address.node, context.turn.now)))
-    uptime_ms = max(request.now_ms - member.generation, 0) if member.generation else 0
+    uptime_ms = uptime_ms_of(context, member) or 0
     entry = {
         "name": name,
         "ip": host,

@@ -50,6 +50,7 @@ from respkv.commands.cluster.members import (
     ports_for,
     standings,
     state_name,
+    uptime_ms_of,
     yes_or_no,
 )
 from respkv.commands.cluster.reports import Archive, Cluster, Node, Problem, Region, Status, Work
@@ -58,6 +59,7 @@ from respkv.config.shared_config import mark_of
 from respkv.engine.archiving import start_ms_in
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
+from respkv.engine.table import COMMANDS
 from respkv.ids import NodeId
 from respkv.placement.planning import has_wanted_counts
 from respkv.placement.ring import Ring
@@ -69,6 +71,7 @@ def respkv_status(request: Request) -> bytes:
     """Returns as JSON the state of the cluster as this node sees it."""
     context, members = request.context, members_by_id(request.context)
     nodes, databases = _describe_nodes(request, members), databases_in_use(context)
+    user, entry = request.connection.user, COMMANDS["RESPKV"].subcommands[b"STATUS"]
     present = [node for node in nodes if not node.has_left]
     down = {node.id for node in nodes if node.state == "down"}
     status = Status(
@@ -77,7 +80,7 @@ def respkv_status(request: Request) -> bytes:
         databases,
         _describe_regions(context, present),
         margins=outlook.margins(context, nodes, databases),
-        indexes=outlook.indexes(context, nodes),
+        indexes=[each for each in outlook.indexes(context, nodes) if user.may_observe(entry, each.database)],
     )
     return bulk(msgspec.json.encode(status))
 
@@ -95,6 +98,7 @@ def _describe_nodes(request: Request, members: dict[NodeId, MemberView]) -> list
         published: Mapping[str, Any] = {} if node in down else member.application
         release, dead = release_of(member), decode_dead_keys(published.get(DEAD_KEYS))
         problem = None if node in down else fitness.problem_of(node)
+        uptime_ms = None if node in down else uptime_ms_of(context, member)
         nodes.append(
             Node(
                 id=node,
@@ -108,9 +112,7 @@ def _describe_nodes(request: Request, members: dict[NodeId, MemberView]) -> list
                 bytes=published.get(BYTES),
                 hints_held_for=outstanding.get(node, 0),
                 phi=round(member.phi, 2),
-                uptime_s=None
-                if node in down or not member.generation
-                else max(context.turn.wall_ms - member.generation, 0) // 1000,
+                uptime_s=None if uptime_ms is None else uptime_ms // 1000,
                 zone=zones[node],
                 machine=machines_of(context.membership, [node]).get(node),
                 rebuilding=bool(published.get(REBUILDING)),
@@ -137,6 +139,7 @@ def _describe_nodes(request: Request, members: dict[NodeId, MemberView]) -> list
                 cleanup=_describe_work(published.get(CLEANED_KEYS)),
                 memory=outlook.memory_in(published.get(OVERVIEW)),
                 set_aside=outlook.set_aside_in(published.get(OVERVIEW)),
+                code=outlook.code_in(published.get(OVERVIEW)),
                 unfit=node in fitness.unfit and node not in down,
                 problem=None if problem is None else Problem(kind=problem.kind, text=problem.text),
             )

@@ -3,7 +3,8 @@
 `acl` has ACL, `command_info` COMMAND, `configuration` CONFIG, `debugging` DEBUG, and `memory` MEMORY.
 `requirepass` has the password of a single node, and publishes how the node is protected.
 `revoking` keeps files from restoring removed passwords. `saves` records what commands write to files, or read there.
-`info` has INFO, with the sections of `info_respkv` and `info_tls`. `latency` has LATENCY and SLOWLOG.
+`info` has INFO, with the sections of `info_keyspace`, `info_respkv` and `info_tls`.
+`latency` has LATENCY and SLOWLOG.
 `snapshots` has SAVE, BGSAVE, LASTSAVE and SHUTDOWN. `moments` has RESPKV MOMENT.
 `sync` has SYNC, PSYNC and REPLCONF. `basic` has the rest.
 """

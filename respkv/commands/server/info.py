@@ -7,21 +7,22 @@ from __future__ import annotations
 
 import hashlib
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Mapping
 from functools import partial
-from itertools import islice
 from typing import Any
 
 from respkv.commands.cluster.masters import followers
 from respkv.commands.cluster.sentinel import sentinel_fields
+from respkv.commands.server.info_keyspace import count_databases, own_keyspace, whole_keyspace
 from respkv.commands.server.info_respkv import OWN_SECTIONS, flatten
 from respkv.commands.server.info_tls import tls_fields
 from respkv.commands.server.latency import histograms
 from respkv.commands.shared.modules import module_fields
 from respkv.commands.shared.version import EARLIER_IN_INFO, redis_version
 from respkv.config.memory import resident_bytes_max_of
+from respkv.config.ports import STANDALONE
 from respkv.config.quoting import printable
-from respkv.databases import DATABASES, database_of
+from respkv.databases import database_of
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
@@ -32,10 +33,9 @@ from respkv.keyspace.room import policy_of
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from respkv.pubsub.tracking import Mode
 from respkv.resp.writer import verbatim
-from respkv.versions.records import expiry_of
+from respkv.transport.steps import Steps
 
 Fields = dict[str, Any]
-TTL_SAMPLES = 64
 ACTIVE_S = 0.5
 """A client counts as active for this long after it has sent something."""
 ALL_WORDS = frozenset((b"all", b"everything"))
@@ -49,10 +49,20 @@ ALL_WORDS = frozenset((b"all", b"everything"))
     tips="nondeterministic_output request_policy:all_shards response_policy:special",
     in_script=ask_node,
 )
-def info(request: Request) -> bytes:
+def info(request: Request) -> bytes | Steps:
     """Returns information and statistics about the server."""
     words = {word.lower() for word in request.words[1:]} or {b"default"}
-    sections = _sections_for(request)
+    if request.mode.kind == STANDALONE and b"keyspace" in words:
+        return _count_and_reply(request, words)
+    return _reply(request, words, counted={})
+
+
+def _count_and_reply(request: Request, words: set[bytes]) -> Steps:
+    return _reply(request, words, counted=(yield from count_databases(request)))
+
+
+def _reply(request: Request, words: set[bytes], *, counted: Mapping[int, int]) -> bytes:
+    sections = _sections_for(request, counted)
     wanted = [
         name
         for name in sections
@@ -61,7 +71,7 @@ def info(request: Request) -> bytes:
     return verbatim("\r\n".join(_format(name, sections[name](request.context)) for name in wanted), request.resp)
 
 
-def _sections_for(request: Request) -> dict[str, Callable[[Context], Fields]]:
+def _sections_for(request: Request, counted: Mapping[int, int]) -> dict[str, Callable[[Context], Fields]]:
     """Return the sections as a client sees them, in its mode and its database."""
     server = partial(_server, mode=request.mode)
     if not request.mode.has_data:
@@ -72,6 +82,7 @@ def _sections_for(request: Request) -> dict[str, Callable[[Context], Fields]]:
         "memory": partial(memory_fields, database=database_of(request.prefix)),
         "replication": partial(_replication, client=request.client),
         "cluster": partial(_cluster, mode=request.mode),
+        "keyspace": partial(whole_keyspace, counted=counted) if request.mode.kind == STANDALONE else own_keyspace,
     }
 
 
@@ -153,7 +164,7 @@ def _clients(context: Context) -> Fields:
         "maxclients": context.settings.maxclients,
         "client_recent_max_input_buffer": max((client.unfinished_bytes for client in clients), default=0),
         "client_recent_max_output_buffer": max((client.out_bytes for client in clients), default=0),
-        "blocked_clients": len(blocked),
+        "blocked_clients": sum(client.is_blocked for client in clients),
         "pubsub_clients": sum(bool(client.topics) for client in clients),
         "tracking_clients": sum(client.tracking is not None for client in clients),
         "watching_clients": sum(bool(client.watched) for client in clients),
@@ -348,28 +359,6 @@ def _latencystats(context: Context) -> Fields:
     }
 
 
-def _keyspace(context: Context) -> Fields:
-    """The keys of which this node has a copy, as in a Redis cluster. DBSIZE counts the keys of the whole cluster."""
-    counts = context.store.key_counts
-    fields: Fields = {}
-    for database in range(DATABASES):
-        partitions = context.store.layout.partitions_behind(context.prefix_for(database))
-        if keys := counts.size_of(partitions) + context.store.residency.unread_size(partitions)[0]:
-            expires = sum(map(counts.awaiting_expiry_count, partitions))
-            ttl_ms = _mean_ttl_ms(context, map(counts.expiring, partitions))
-            hashes = sum(map(counts.with_deadlines_count, partitions))
-            fields[f"db{database}"] = f"keys={keys},expires={expires},avg_ttl={ttl_ms},subexpiry={hashes}"
-    return fields
-
-
-def _mean_ttl_ms(context: Context, volatile: Iterable[Iterable[bytes]]) -> int:
-    """Return the mean of a few keys. Expired keys that have not been removed yet count as 0."""
-    store, now_ms = context.store, context.turn.wall_ms
-    expiring = (store.get(key) for names in volatile for key in names)
-    ttls = [max((expiry_of(record) or 0) - now_ms, 0) for record in islice(expiring, TTL_SAMPLES)]
-    return sum(ttls) // len(ttls) if ttls else 0
-
-
 SECTIONS: dict[str, Callable[[Context], Fields]] = {
     "server": _server,
     "clients": _clients,
@@ -385,7 +374,7 @@ SECTIONS: dict[str, Callable[[Context], Fields]] = {
     "errorstats": _errorstats,
     "latencystats": _latencystats,
     "cluster": _cluster,
-    "keyspace": _keyspace,
+    "keyspace": own_keyspace,
     **OWN_SECTIONS,
 }
 ONLY_ON_REQUEST = frozenset(("commandstats", "latencystats", "search", "tls"))

@@ -5,14 +5,17 @@ from __future__ import annotations
 import math
 from contextlib import suppress
 
+from respkv.databases import DATABASES
+from respkv.engine.acl import note_refusal
 from respkv.engine.context import Request
 from respkv.engine.declare import command
+from respkv.engine.table import COMMANDS
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.resp.writer import integer, simple
 from respkv.transport.steps import Steps, Until
 
 
-@command("SAVE", flags="admin noscript no_async_loading no_multi", group="server", reads=True)
+@command("SAVE", flags="admin noscript no_async_loading no_multi", group="server", reads=True, uses_all=True)
 def save(request: Request) -> Steps:
     """Writes the keys of the whole cluster to dbfilename on this node, and replies when the file is complete."""
     reply = request.context.snapshots.begin()
@@ -20,7 +23,9 @@ def save(request: Request) -> Steps:
     return reply.value
 
 
-@command("BGSAVE [SCHEDULE | CANCEL]", flags="admin noscript no_async_loading", group="server", reads=True)
+@command(
+    "BGSAVE [SCHEDULE | CANCEL]", flags="admin noscript no_async_loading", group="server", reads=True, uses_all=True
+)
 def bgsave(request: Request) -> bytes:
     """Writes the keys of the whole cluster to dbfilename on this node, in the background."""
     snapshots, options = request.context.snapshots, [word.upper() for word in request.words[1:]]
@@ -61,11 +66,21 @@ def shutdown(request: Request) -> Steps | None:
             else "No shutdown in progress."
         )
         raise ClientError(text) if len(words) == 1 else SyntaxProblemError
+    if b"SAVE" in words:
+        _check_all_databases(request)
     request.context.turn.events.append(("notice", "User requested shutdown..."))
     if b"SAVE" in words:
         return _save_and_shut_down(request, is_hurried=b"NOW" in words)
     request.context.shut_down(request.connection, b"NOW" in words)
     return None
+
+
+def _check_all_databases(request: Request) -> None:
+    """Refuse SHUTDOWN SAVE like SAVE, because the file has the keys of all databases."""
+    client = request.connection
+    if not all(client.user.may_observe(COMMANDS["SHUTDOWN"], database) for database in range(DATABASES)):
+        note_refusal(request.context, "database", b"shutdown", user=client.user.name, client=client)
+        raise ClientError("No permissions to access database", code="NOPERM")
 
 
 def _save_and_shut_down(request: Request, *, is_hurried: bool) -> Steps:

@@ -558,12 +558,14 @@ class Session(ScheduledClient):
             self._queue(command, words)
             return True
         context = dispatcher.context
-        is_paused = is_behind or (context.pause.holds(command, self.transaction) and not self.is_admitted)
-        is_paused = is_paused or (context.pause.sentinel_until is not None and self.is_watcher)
-        if is_paused or (
-            schedule.is_starting
-            and command.needs_others
-            and schedule.must_wait_for_start(self, may_write="readonly" not in command.flags, now=context.turn.now)
+        if (
+            is_behind
+            or self._must_pause(command)
+            or (
+                schedule.is_starting
+                and command.needs_others
+                and schedule.must_wait_for_start(self, may_write="readonly" not in command.flags, now=context.turn.now)
+            )
         ):
             return False
         named = command.with_stored_names(self.prefix, words)
@@ -586,6 +588,13 @@ class Session(ScheduledClient):
         if context.monitors and "skip_monitor" not in command.flags:
             show(context, self.subject, command, words)
         return True
+
+    def _must_pause(self, command: Command) -> bool:
+        """Return whether a pause or the tables hold back a command. Only a pause makes the client count as blocked."""
+        pause = self._dispatcher.context.pause
+        is_held = pause.holds(command, self.transaction) and not self.is_admitted
+        self.is_paused = (is_held and pause.until is not None) or (pause.sentinel_until is not None and self.is_watcher)
+        return is_held or self.is_paused
 
     def _run_general(self, command: Command, words: list[bytes], keys: list[bytes]) -> None:
         """Run a command that has passed all checks. Its reply comes before the messages that it causes."""
@@ -789,6 +798,7 @@ class Session(ScheduledClient):
                     left_bytes -= bytes_in(words)
                     if left_bytes <= 0:
                         break
+            self.is_paused = False
             begun = self.run(commands)
             left -= begun
             if begun < len(commands):

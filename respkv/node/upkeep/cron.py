@@ -13,7 +13,7 @@ from respkv import formats
 from respkv.background.local_node import LocalNode
 from respkv.cluster import published
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
-from respkv.cluster.overview import Overview, encode_overview, mark_of_index
+from respkv.cluster.overview import DISABLED, INTERPRETED, Overview, encode_overview, mark_of_index
 from respkv.config.link_policy import unfinished_changes
 from respkv.config.memory import resident_bytes_max_of
 from respkv.config.settings import Settings
@@ -28,6 +28,8 @@ from respkv.storage.store import Store
 from respkv.versions.records import HEADER_BYTES
 
 INTERVAL_S = 1.0
+START_DRIFT_S = 2.0
+"""The published time of the start is corrected when the wall time has moved this far against the monotonic clock."""
 LATE_MS = 50
 """A node whose event loop is delayed by this much considers itself slow."""
 ROUND_TRIPS_PER_COMMAND = 3
@@ -91,6 +93,8 @@ class Cron:
         self._coordinator = coordinator
         self._warned_timeout_ms = 0
         """The `request-timeout` that the log has called too short."""
+        self._started = coordinator.turn.now
+        self._started_unix_s = 0
         self.due = coordinator.turn.now
         self.busy_s = 0.0
         """How long turns that answered clients took since the last beat. The shell adds it up, because only the shell
@@ -133,14 +137,32 @@ class Cron:
                 self._announce()
 
     def _publish_sizes(self) -> None:
-        store = self._store
+        """Leave out the copies of spread partitions that this node keeps as a fallback, or has yet to clean up.
+
+        Readers scale the size by this node's share of the ring, which does not include them.
+        """
+        store, table = self._store, self._coordinator.table
+        counts, ring_size = store.key_counts, store.layout.ring_size
         for database, name in enumerate(published.SIZES):
             ranges = store.layout.ranges_of(database)
             unread = [store.residency.unread_size(each) for each in ranges]
-            keys = sum(map(store.key_counts.size_of, ranges)) + sum(count for count, _ in unread)
-            if keys or self._membership.application_value(self._me, name) is not None:
-                size = sum(map(store.live_bytes, ranges)) + sum(size for _, size in unread)
-                self._membership.publish(name, f"{keys},{size}")
+            unread_keys = sum(count for count, _ in unread)
+            has_keys = unread_keys > 0 or any(map(counts.size_of, ranges))
+            if not has_keys and self._membership.application_value(self._me, name) is None:
+                continue
+            held = [number for each in ranges for number in each if number >= ring_size or table.holds[number]]
+            filled = [number for number in held if counts.live[number]]
+            spread = [] if unread_keys else [number for number in held if number < ring_size]
+            led = [number for number in spread if table.first_live[number] == self._me]
+            details = published.SizeDetails(
+                expires=sum(map(counts.awaiting_expiry_count, filled)),
+                subexpiry=sum(map(counts.with_deadlines_count, filled)),
+                led_keys=sum(map(counts.size, led)),
+                led_partitions=len(led),
+            )
+            keys = sum(map(counts.size, filled)) + unread_keys
+            size = store.live_bytes(held) + sum(size for _, size in unread)
+            self._membership.publish(name, published.encode_size(keys=keys, size_bytes=size, details=details))
 
     def _publish_rare_values(self) -> None:
         """Publish those that are missing as long as they have always been empty."""
@@ -169,6 +191,9 @@ class Cron:
         if "rss_bytes" in self._facts:
             building, lacking = self._indexing.unready()
             set_aside_bytes = self._facts.get("set_aside_bytes", 0)
+            started_unix_s = self._turn.wall_ms / 1000 - (self._turn.now - self._started)
+            if abs(started_unix_s - self._started_unix_s) >= START_DRIFT_S:
+                self._started_unix_s = max(round(started_unix_s), 0)
             overview = Overview(
                 used_bytes=max(self._store.used_bytes, 0),
                 used_bytes_max=self._settings.maxmemory,
@@ -178,6 +203,8 @@ class Cron:
                 lacking=[mark_of_index(place) for place in lacking],
                 set_aside_bytes=set_aside_bytes,
                 is_set_aside_redundant=set_aside_bytes > 0 and self._is_redundant(),
+                started_unix_s=self._started_unix_s,
+                code=DISABLED if self._facts.get("is_compiled_code_off") else self._facts.get("code", INTERPRETED),
             )
             self._membership.publish(published.OVERVIEW, encode_overview(overview))
 
