@@ -113,6 +113,8 @@ class Client(ReplyQueue):
     """Set until this node knows the users of its cluster, and has checked the login against them."""
     was_idle: bool
     """Whether its last pop with several leaders found all keys empty."""
+    is_paused: bool
+    """Whether its next command waits for the end of CLIENT PAUSE."""
 
     def __init__(self, client_id: int, *, address: str, local_address: str, now: float) -> None:  # noqa: PLR0915 - one for each field
         super().__init__(NULL_2)
@@ -125,7 +127,7 @@ class Client(ReplyQueue):
         self.prefix = SPREAD
         """What stands before the stored keys of its database (see `databases`)."""
         self.resp = 2
-        self.authenticated = self.readonly = self.was_idle = False
+        self.authenticated = self.readonly = self.was_idle = self.is_paused = False
         self.no_touch = False
         """Whether its commands do not count as uses of their keys (CLIENT NO-TOUCH)."""
         self.user = DEFAULT_USER
@@ -158,8 +160,6 @@ class Client(ReplyQueue):
         """How it is told of changes to keys that it has read, or None."""
         self.unblock: Callable[[bytes], None] | None = None
         """While a command like BLPOP waits: ends it with this reply. An empty one means that the client is gone."""
-        self.is_paused = False
-        """Whether its next command waits for the end of CLIENT PAUSE."""
         self.closing = self.is_dismissed = False
         """Whether the connection is closed after the replies that are pending, and whether that is because the node
         stops."""

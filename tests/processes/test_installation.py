@@ -81,7 +81,7 @@ def test_a_clone_serves_and_names_the_command_that_adds_the_console(clone: Path,
     said = serve(respkv, tmp_path)
     assert f"  {respkv} status -p " in said
     assert " console -p " not in said
-    assert "Compiling" not in said
+    assert "in the background" not in said
     assert "-m pip install 'mypy[mypyc]" in run(respkv, "compile", cwd=tmp_path, code=1)
 
     advice = run(respkv, "console", cwd=tmp_path, code=1).rpartition(": ")[2]
