@@ -36,7 +36,10 @@ def places_of(texts):
 
 
 def are_close(terms, slop, is_in_order):
-    return not terms or any(
+    if not terms or (slop is None and not is_in_order):
+        return True
+    slop = 10**9 if slop is None else slop
+    return any(
         (not is_in_order or list(chosen) == sorted(chosen)) and max(chosen) - min(chosen) + 1 - len(chosen) <= slop
         for chosen in itertools.product(*terms)
         if len(set(chosen)) == len(chosen)
@@ -88,7 +91,7 @@ class WordQuery:
 
         def find(words):
             terms = [each(words) for each in finds]
-            if None in terms or not are_close(list(filter(None, terms)), 10**9 if slop is None else slop, is_in_order):
+            if None in terms or not are_close(list(filter(None, terms)), slop, is_in_order):
                 return None
             return set().union(*terms)
 
