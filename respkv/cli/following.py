@@ -45,6 +45,10 @@ UNLIMITED: Final = (
     "warning: if this process or its network stalls, the source buffers the names of changed keys without a limit. "
     "To prevent that, give the user +subscribe &__redis__:invalidate"
 )
+ROUNDED: Final = (
+    "warning: the target has changed the last digits of long decimals in JSON documents, such as {}. "
+    "It does that for every client, so these documents count as equal"
+)
 
 T = TypeVar("T")
 
@@ -267,6 +271,8 @@ class _Run:
             tally.fail(b"the latest writes, if any", "the source is a replica that has lost its master")
         elif source.is_replica:
             complain("warning: the source is a replica. What it has not received from its master is not copied")
+        if rounded := [each.rounded for each in self._follower.mirrors.values() if each.rounded is not None]:
+            complain(ROUNDED.format(show_keys(rounded[:1], 1)))
         if tally.failed_count:
             report_failures(tally, "the two sides are not equal")
             return EXIT_PROBLEM

@@ -12,6 +12,7 @@ Reading from a Redis, a Valkey or a cluster of respkv:
 `redis_indexes`    reads the definitions of search indexes, and creates them in the cluster
 `index_words`      rebuilds the arguments of FT.CREATE from FT.INFO
 `index_aliases`    reads the aliases of indexes
+`index_dialects`   warns if the two sides have different default dialects
 `index_extras`     reports the synonyms, dictionaries and unlisted aliases that are not copied with an index
 
 Writing into the cluster:
@@ -22,6 +23,8 @@ Writing into the cluster:
 Writing into the target of an export, which then takes the place of the cluster above:
 `export_target`    makes a Redis Cluster look like one server, and asks what the target can hold
 `export_writer`    writes the keys that Redis and Valkey need in another form
+`export_limits`    finds out whether a value fits into a request
+`export_drafts`    keeps the old value of a large key until the new one is complete
 
 For all of them:
 `reporter`         shows messages and progress, in the way that the caller chooses

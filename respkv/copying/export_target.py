@@ -27,15 +27,15 @@ _NEEDED: Final = {
     DOCUMENTS: b"JSON.SET",
     FILTERS: b"BF.LOADCHUNK",
     EXPIRING_FIELDS: b"HPEXPIREAT",
-    STREAMS: b"FUNCTION",
     "function libraries": b"FUNCTION",
     INDEXES: b"FT.CREATE",
 }
 """The command that shows whether a server can take something.
 
-The filters of Valkey have other bits, and no BF.LOADCHUNK. Streams travel in the format of Redis 7, which added
-FUNCTION.
+The filters of Valkey have other bits, and no BF.LOADCHUNK.
 """
+_STREAMS_SINCE: Final = 7
+"""Streams travel in the format of this major version of Redis."""
 _WITHOUT_KEYS: Final = frozenset((b"COMMAND", b"CONFIG", b"FUNCTION", b"INFO", b"SELECT", b"TIME"))
 _WITH_SUBCOMMANDS: Final = frozenset((b"MEMORY", b"RESPKV", b"XGROUP", b"XINFO"))
 _WITH_MANY_KEYS: Final = frozenset((b"DEL", b"EXISTS", b"MGET"))
@@ -73,9 +73,11 @@ class Target(RedisNode):
 
     @cached_property
     def lacks(self) -> list[str]:
-        """What respkv can hold, and this server cannot. It is empty if the user may not ask."""
+        """What respkv can hold, and this server is known not to. A server that refuses COMMAND reveals less."""
         (reply,) = self.ask([b"COMMAND", b"INFO", *_NEEDED.values()])
-        return [name for name, known in zip(_NEEDED, reply, strict=True) if not known] if type(reply) is list else []
+        lacks = [name for name, known in zip(_NEEDED, reply, strict=True) if not known] if type(reply) is list else []
+        major = self.info().get("redis_version", "").partition(".")[0]
+        return [*lacks, STREAMS] if major.isdigit() and int(major) < _STREAMS_SINCE else lacks
 
     def _send(self, commands: Sequence[Command]) -> list[Any]:
         if not self._owners:

@@ -1,16 +1,19 @@
-"""Writes keys into a Redis or a Valkey, which have no RESPKV PIECE, and cannot read all that respkv dumps."""
+"""Writes keys into the target of an export. Redis and Valkey lack RESPKV PIECE, and cannot read all payloads."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import groupby
 from typing import Any, Final
 
 from respkv.client.connection import refusal_of
 from respkv.client.redis_node import Command, RedisNode
+from respkv.copying.export_drafts import DraftedKeys
+from respkv.copying.export_limits import RequestLimits
 from respkv.copying.export_target import DOCUMENTS, EXPIRING_FIELDS, FILTERS, STREAMS, Target
-from respkv.copying.large_keys import pieces_of, remaining
+from respkv.copying.large_keys import is_not_offered, pieces_of, remaining
 from respkv.copying.redis_source import BATCH_BYTES_MAX, AnyItem, Item, Large, LeftOutError, LongItem
 from respkv.copying.redis_target import Writer, weighed
 from respkv.copying.reporter import Reporter
@@ -29,8 +32,6 @@ from respkv.datatypes.types.entry_ids import FIRST_ID, format_id
 from respkv.datatypes.types.unions import end_of
 from respkv.resp.replies import blobs_in
 
-REDIS_BULK_BYTES: Final = 512 << 20
-"""The default of `proto-max-bulk-len` in Redis."""
 AMBIGUOUS_LENGTHS: Final = frozenset((16_378, 2_097_146, 268_435_450))
 """A word of such a length has two forms in the payload of a stream. Redis before 8.8 crashes on the one of respkv."""
 _NAMES: Final[dict[Kind[Any, Any], str]] = {DOCUMENT_KIND: DOCUMENTS, FILTER_KIND: FILTERS, STREAM_KIND: STREAMS}
@@ -38,24 +39,26 @@ _NAMES: Final[dict[Kind[Any, Any], str]] = {DOCUMENT_KIND: DOCUMENTS, FILTER_KIN
 
 def writer_for(target: RedisNode, tally: Tally, reporter: Reporter) -> Writer:
     """Return the writer that suits a server. It takes expiries as remaining times."""
-    if isinstance(target, Target) and not target.is_respkv:
-        return RedisWriter(target, tally, reporter)
-    return Writer(target, tally, reporter, is_expiry_absolute=False)
+    if not isinstance(target, Target):
+        return Writer(target, tally, reporter, is_expiry_absolute=False)
+    return (ExportWriter if target.is_respkv else RedisWriter)(target, tally, reporter)
 
 
-class RedisWriter(Writer):
-    """Uses RESTORE where that is safe, and otherwise the ordinary commands of a type."""
+class ExportWriter(Writer):
+    """Keeps to the limits of the target, and leaves a key as it was if its new value is refused."""
 
-    too_long = "the value is longer than proto-max-bulk-len of the target. Raise that, and run again with --replace"
+    large_keys_type = DraftedKeys
 
     def __init__(self, target: Target, tally: Tally, reporter: Reporter) -> None:
+        self._target = target
         super().__init__(target, tally, reporter, is_expiry_absolute=False)
-        self._lacks = target.lacks
 
-    def _ask_payload_bytes_max(self) -> int:
-        """Managed services refuse CONFIG."""
-        (reply,) = self._cluster.ask([b"CONFIG", b"GET", b"proto-max-bulk-len"])
-        return int(reply[1]) if isinstance(reply, list) and reply else REDIS_BULK_BYTES
+    def _new_length_check(self) -> Callable[[int], None]:
+        return RequestLimits(self._target).check
+
+
+class RedisWriter(ExportWriter):
+    """Uses RESTORE where that is safe and allowed, and otherwise the ordinary commands of a type."""
 
     def write(self, items: Iterable[AnyItem]) -> None:
         whole: list[Item] = []
@@ -74,7 +77,7 @@ class RedisWriter(Writer):
     def _write_scanned(self, value: Large) -> None:
         if value.pieces is HASH_KIND.pieces:
             self._tally.count += self._large.write_commands(
-                value.key, self._of_hash(value.key, value.elements), value.expiry
+                value.key, partial(self._of_hash, fields=value.elements), value.expiry
             )
         else:
             self._tally.count += self._large.write_scanned(value)
@@ -82,9 +85,11 @@ class RedisWriter(Writer):
     def _write_long(self, item: LongItem) -> None:
         self._need(_NAMES.get(item.kind))
         if item.kind is STREAM_KIND:
-            self._replace(item, _of_stream(item.key, item.elements))
+            self._replace(item, partial(_of_stream, cells=item.elements))
         elif item.kind is STRING_KIND:
-            self._replace(item, ([b"SETRANGE", item.key, end_of(name, b""), bits] for name, bits in item.elements))
+            self._replace(
+                item, lambda key: ([b"SETRANGE", key, end_of(name, b""), bits] for name, bits in item.elements)
+            )
         else:
             self._restore([item.whole()])
 
@@ -97,21 +102,21 @@ class RedisWriter(Writer):
             # Redis and Valkey have different formats for fields that expire.
             if any(len(field) > 2 for field in fields):
                 self._need(EXPIRING_FIELDS)
-                self._replace(item, self._of_hash(item.key, fields))
+                self._replace(item, partial(self._of_hash, fields=fields))
                 return True
         if kind is STREAM_KIND:
             cells = list(kind.cells_of(value))
             if len(item.payload) > BATCH_BYTES_MAX or _is_ambiguous(cells):
-                self._replace(item, _of_stream(item.key, cells))
+                self._replace(item, partial(_of_stream, cells=cells))
                 return True
         return False
 
-    def _replace(self, item: Item | LongItem, commands: Iterable[Command]) -> None:
+    def _replace(self, item: Item | LongItem, commands_for: Callable[[bytes], Iterable[Command]]) -> None:
         began = time.monotonic()
-        self._tally.count += self._large.write_commands(item.key, commands, lambda: remaining(item.expiry, began))
+        self._tally.count += self._large.write_commands(item.key, commands_for, lambda: remaining(item.expiry, began))
 
     def _need(self, ability: str | None) -> None:
-        if ability in self._lacks:
+        if ability in self._target.lacks:
             raise LeftOutError(f"the target cannot hold {ability}")
 
     def _of_hash(self, key: bytes, fields: Iterable[Element]) -> Iterator[Command]:
@@ -124,8 +129,32 @@ class RedisWriter(Writer):
                 names = [name for _, name in group]
                 yield [b"HPEXPIREAT", key, at_ms, b"FIELDS", len(names), *names]
 
+    def _write_without_restore(self, item: Item, reason: str) -> None:
+        """Use the ordinary commands of a type. If it has none that can write it, note `reason` as the failure."""
+        (kind, value), _ = weighed(item.payload)
+        began = time.monotonic()
+        try:
+            if kind.pieces is not None:
+                elements = kind.pieces.divide(value)
+                self._write_scanned(Large(item.key, kind.pieces, elements, lambda: remaining(item.expiry, began)))
+            elif kind is STREAM_KIND:
+                self._replace(item, partial(_of_stream, cells=list(kind.cells_of(value))))
+            elif kind is STRING_KIND:
+                self._replace(item, lambda key: [[b"SET", key, *value]])
+            elif kind is DOCUMENT_KIND:
+                self._replace(item, lambda key: [[b"JSON.SET", key, b"$", value]])
+            else:
+                raise LeftOutError(reason)
+        except LeftOutError as error:
+            self._tally.fail(item.key, str(error))
+
+    def _note_too_long(self, item: Item, reason: str) -> None:
+        self._write_without_restore(item, reason)
+
     def _note(self, item: Item, reply: Any) -> None:
-        if isinstance(reply, Exception):
+        if is_not_offered(reply):
+            self._write_without_restore(item, f"the target answered: {refusal_of(reply)}")
+        elif isinstance(reply, Exception):
             self._tally.fail(item.key, f"the target answered: {refusal_of(reply)}")
         else:
             self._tally.count += 1

@@ -46,6 +46,9 @@ _NOT_OFFERED: Final = re.compile(
 )
 """The last alternative is what a leader of an earlier release answers."""
 
+StepsFor = Callable[[bytes], Iterator[None]]
+"""Writes a value under the given name, and yields after each piece."""
+
 
 class NotOfferedError(LeftOutError):
     """The user may not run a command, or a node does not know it."""
@@ -65,29 +68,32 @@ class LargeKeys:
         reporter: Reporter,
         *,
         is_expiry_absolute: bool,
-        word_bytes_max: int,
-        too_long: str = TOO_LONG,
+        check_length: Callable[[int], None],
     ) -> None:
-        """`tally` is told of the key that was being written when the cluster stopped answering."""
+        """`tally` is told of the key that was being written when the cluster stopped answering.
+
+        `check_length` raises LeftOutError for the length of an argument that the cluster does not accept.
+        """
         self._cluster = cluster
         self._tally = tally
         self._reporter = reporter
         self._is_expiry_absolute = is_expiry_absolute
-        self._word_bytes_max, self._too_long = word_bytes_max, too_long
+        self._check_length = check_length
         self._part_left = f"a part of it may be in {cluster.called}"
 
     def write_scanned(self, value: Large) -> bool:
         """Write a collection while it is read. Returns False if it has gone from the source meanwhile."""
-        return self._replace(value.key, self._add_elements(value), value.expiry)
+        return self._replace(value.key, lambda name: self._add_elements(value._replace(key=name)), value.expiry)
 
-    def write_commands(self, key: bytes, commands: Iterable[Command], last_expiry: Callable[[], int | None]) -> bool:
+    def write_commands(
+        self, key: bytes, commands_for: Callable[[bytes], Iterable[Command]], last_expiry: Callable[[], int | None]
+    ) -> bool:
         """Build a key with any commands. The caller has to compare it afterwards, because it may have been evicted."""
-        return self._replace(key, self._run(commands), last_expiry)
+        return self._replace(key, lambda name: self._run(commands_for(name)), last_expiry)
 
     def _run(self, commands: Iterable[Command]) -> Iterator[None]:
         for batch in batched(commands, lambda command: COMMAND_WORK + sum(_lengths_in(command)), WORK_MAX):
-            if max(_lengths_in(batch[-1])) > self._word_bytes_max:
-                raise LeftOutError(self._too_long)
+            self._check_length(max(length for command in batch for length in _lengths_in(command)))
             self._need(*batch)
             yield
 
@@ -105,7 +111,7 @@ class LargeKeys:
         if self._has_passed(expiry):
             self._need([b"DEL", key])
         elif kind.pieces is None:
-            self._replace(key, self._add_cells(key, kind, elements), last_expiry)
+            self._replace(key, lambda name: self._add_cells(name, kind, elements), last_expiry)
         else:
             self.write_scanned(Large(key, kind.pieces, elements, last_expiry))
 
@@ -115,14 +121,14 @@ class LargeKeys:
         (now,) = self._cluster.ask([b"TIME"])
         return isinstance(now, list) and expiry <= int(now[0]) * 1000
 
-    def _replace(self, key: bytes, steps: Iterator[None], last_expiry: Callable[[], int | None]) -> bool:
-        """Return whether the key exists afterwards. `steps` yields after each piece that it has written."""
+    def _replace(self, key: bytes, steps_for: StepsFor, last_expiry: Callable[[], int | None]) -> bool:
+        """Return whether the key exists afterwards."""
         # Without this, the DEL of the cleanup could overtake a piece that is in flight.
         with deferred_signals() as is_interrupted:
             try:
                 self._need([b"DEL", key])
                 is_empty = True
-                for _ in steps:
+                for _ in steps_for(key):
                     is_empty = False
                     if is_interrupted():
                         raise LeftOutError(_INTERRUPTED)
@@ -223,8 +229,7 @@ class LargeKeys:
     def _pieces(self, elements: Iterable[Element]) -> Iterator[list[Element]]:
         for piece in pieces_of(elements):
             # Only the last element can be long, because that ends a piece. A node would close the connection.
-            if max(map(len, piece[-1])) > self._word_bytes_max:
-                raise LeftOutError(self._too_long)
+            self._check_length(max(map(len, piece[-1])))
             yield piece
 
     def _need(self, *commands: Command) -> list[Any]:

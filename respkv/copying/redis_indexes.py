@@ -2,12 +2,14 @@
 
 Only definitions are copied. The cluster builds each index itself, from the keys that it receives.
 
-Rule: An index that cannot be copied is reported, and the copy goes on. No key depends on it.
+Rule 1: An index that cannot be copied is reported, and the copy goes on. No key depends on it.
+Rule 2: An index or an alias is dropped only when its replacement is known to work.
 """
 
 from __future__ import annotations
 
 import re
+import secrets
 from collections.abc import Container, Iterator, Mapping
 from functools import cache
 from typing import Any, Final
@@ -17,8 +19,10 @@ from respkv.client.connection import is_database_refused, pairs_of, refusal_of
 from respkv.client.redis_node import RedisNode, is_unknown
 from respkv.copying.export_target import INDEXES, Target
 from respkv.copying.index_aliases import aliases_of
+from respkv.copying.index_dialects import dialect_warning
 from respkv.copying.index_extras import Extras, is_redis
 from respkv.copying.index_words import are_equivalent, words_in
+from respkv.copying.large_keys import is_not_offered
 from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally
 from respkv.databases import DATABASES
@@ -109,27 +113,61 @@ def write_index(cluster: RedisNode, index: Index, tally: Tally) -> bool:
     if isinstance(cluster, Target) and INDEXES in cluster.lacks:
         tally.fail(shown_index(index.name), f"the target cannot hold {INDEXES}")
         return False
-    is_respkv = not isinstance(cluster, Target) or cluster.is_respkv
-    words = words_to_recreate(index.name, index.words) if is_respkv else _without_mark(index.words)
-    creation, aliases = [b"FT.CREATE", index.name, *words], index.aliases
+    creation, aliases = _creation_of(cluster, index), index.aliases
     (reply,) = cluster.ask(creation)
     if str(reply).removeprefix("ERR ") == f"Unknown argument {quoted(EXACT)}":
         # The node runs an earlier release, in which every index is exact.
         creation = [b"FT.CREATE", index.name, *index.words]
         (reply,) = cluster.ask(creation)
-    # The cluster validates the arguments before it gives these errors, so FT.CREATE will succeed after the drop.
     if str(reply) == NAME_IS_ALIAS:
-        reply = cluster.ask([b"FT.ALIASDEL", index.name], creation, together=2)[1]
+        reply = _refusal_of_trial(cluster, creation)
+        reply = reply or cluster.ask([b"FT.ALIASDEL", index.name], creation, together=2)[1]
     elif _EXISTS.search(str(reply)):
         if (other := _read_back(cluster, index.name)) and are_equivalent(other, index):
             reply, aliases = b"OK", tuple([alias for alias in aliases if alias not in other.aliases])
         else:
-            reply = cluster.ask([b"FT.DROPINDEX", index.name], creation, together=2)[1]
+            # respkv validates the arguments before it looks at the name, and Redis afterwards.
+            reply = None if _is_respkv(cluster) else _refusal_of_trial(cluster, creation)
+            reply = reply or _replace(cluster, creation, other, tally)
             aliases = tuple(dict.fromkeys(aliases + (other.aliases if other else ())))
     if isinstance(reply, Exception):
         tally.fail(shown_index(index.name), f"{cluster.called} answered: {refusal_of(reply)}")
         return False
     return _change_aliases(cluster, [[b"FT.ALIASUPDATE", alias, index.name] for alias in aliases], tally)
+
+
+def _is_respkv(cluster: RedisNode) -> bool:
+    return not isinstance(cluster, Target) or cluster.is_respkv
+
+
+def _creation_of(cluster: RedisNode, index: Index) -> list[bytes]:
+    words = words_to_recreate(index.name, index.words) if _is_respkv(cluster) else _without_mark(index.words)
+    return [b"FT.CREATE", index.name, *words]
+
+
+def _refusal_of_trial(cluster: RedisNode, creation: list[bytes]) -> Exception | None:
+    """Create an index under a temporary name, and drop it again. Return the error, if there is one."""
+    name = b"%b:respkv-trial:%b" % (creation[1], secrets.token_hex(4).encode())
+    drop = [b"FT.DROPINDEX", name]
+    (reply,) = cluster.ask(drop)
+    if not is_not_offered(reply):  # Otherwise the temporary index would stay.
+        reply, _ = cluster.ask([b"FT.CREATE", name, *creation[2:]], drop, together=2)
+    return reply if isinstance(reply, Exception) else None
+
+
+def _replace(cluster: RedisNode, creation: list[bytes], old: Index | None, tally: Tally) -> Any:
+    """Drop an index, and return the reply to the creation of the new one. If that fails, the old one is put back."""
+    name = creation[1]
+    dropped, reply = cluster.ask([b"FT.DROPINDEX", name], creation, together=2)
+    if not isinstance(reply, Exception):
+        return reply
+    if isinstance(dropped, Exception):
+        return dropped
+    if old is None or isinstance(cluster.ask(_creation_of(cluster, old))[0], Exception):
+        tally.fail(b"the former version of " + shown_index(name), "it was dropped, and could not be put back")
+    else:
+        _change_aliases(cluster, [[b"FT.ALIASUPDATE", alias, name] for alias in old.aliases], tally)
+    return reply
 
 
 def _without_mark(words: tuple[bytes, ...]) -> tuple[bytes, ...]:
@@ -157,7 +195,10 @@ class Indexes:
     def __init__(self, cluster: RedisNode, reporter: Reporter, *, prefix: bytes) -> None:
         self._cluster, self._prefix = cluster, prefix
         self._in_database = cache(cluster.in_database)
-        self._extras = Extras(reporter)
+        self._reporter, self._extras = reporter, Extras(reporter)
+        self._has_compared_dialects = False
+        self._aliases: set[Place] = set()
+        """The aliases that the source had at the last copy."""
         self._written: dict[Place, tuple[Index, Index | None]] = {}
         """For each copied index: its definition in the source, and the one that the cluster showed afterwards."""
         self._listed: set[Place] | None = None
@@ -181,9 +222,27 @@ class Indexes:
         self._listed = listed if tally.failed_count == failed_count else None
         indexes = read_indexes(source, names, tally, prefix=self._prefix)
         self._extras.name_lost(source, names, tally, shown=shown_index)
-        gone = [] if self._listed is None else sorted(self._written.keys() - listed)
-        dropped = [place[1] for place in gone if self.drop(place, tally)]
-        return [*dropped, *self._write({(targets[index.database], index.name): index for index in indexes}, tally)]
+        wanted = {(targets[index.database], index.name): index for index in indexes}
+        self._aliases = {(number, alias) for (number, _), index in wanted.items() for alias in index.aliases}
+        # The second drop is for the indexes whose aliases have moved meanwhile.
+        changed = [*self._drop_gone(tally), *self._write(wanted, tally), *self._drop_gone(tally)]
+        if self._written and not self._has_compared_dialects:
+            self._has_compared_dialects = True
+            if warning := dialect_warning(source, self._cluster):
+                self._reporter.complain(warning)
+        return changed
+
+    def _drop_gone(self, tally: Tally) -> list[bytes]:
+        """Drop the copies of the indexes that the source no longer has, and return their names."""
+        gone = [] if self._listed is None else sorted(self._written.keys() - self._listed)
+        return [place[1] for place in gone if not self._serves_alias(place) and self.drop(place, tally)]
+
+    def _serves_alias(self, place: Place) -> bool:
+        """Return whether an alias of the source still points to this index, which then stays until the alias moves."""
+        number, name = place
+        questions = [[b"FT.INFO", alias] for each, alias in self._aliases if each == number and alias != name]
+        replies = self._in_database(number).ask(*questions)
+        return any(isinstance(reply, list) and reply[:2] == [b"index_name", name] for reply in replies)
 
     def conflicts(self, source: RedisNode, targets: Mapping[int, int] | None) -> list[bytes]:
         """Return the names of the indexes that `copy` would replace with different ones."""
@@ -202,14 +261,14 @@ class Indexes:
 
     def surplus(self, databases: Container[int], tally: Tally) -> list[Place]:
         """Return the indexes with the prefix that only the cluster had at the last copy, in some of its databases."""
-        if self._listed is None:
+        if self._listed is None or (isinstance(self._cluster, Target) and INDEXES in self._cluster.lacks):
             return []
         ours = find_indexes(self._cluster, tally)
         places = [(number, name) for number, names in ours.items() if number in databases for name in names]
-        return [place for place in places if place[1].startswith(self._prefix) and place not in self._listed]
+        unlisted = [place for place in places if place[1].startswith(self._prefix) and place not in self._listed]
+        return [place for place in unlisted if not self._serves_alias(place)]
 
     def _write(self, indexes: Mapping[Place, Index], tally: Tally) -> Iterator[bytes]:
-        wanted = {(number, alias) for (number, _), index in indexes.items() for alias in index.aliases}
         for place, index in indexes.items():
             tally.enter(index.database)
             cluster = self._in_database(place[0])
@@ -219,7 +278,7 @@ class Indexes:
                 continue
             # Only copied aliases are deleted. One that has moved to another index is updated with that index.
             copied = set(written[0].aliases) & set(present.aliases) if written and present else set()
-            gone = [[b"FT.ALIASDEL", alias] for alias in sorted(copied) if (place[0], alias) not in wanted]
+            gone = [[b"FT.ALIASDEL", alias] for alias in sorted(copied) if (place[0], alias) not in self._aliases]
             if _change_aliases(cluster, gone, tally) and write_index(cluster, index, tally):
                 self._written[place] = index, _read_back(cluster, index.name)
                 yield index.name

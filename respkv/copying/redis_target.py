@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 import time
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -45,21 +45,26 @@ class Bitmap(Item):
 class Writer:
     """Writes into a cluster, and notes what it has refused."""
 
-    too_long = TOO_LONG
+    large_keys_type = LargeKeys
 
     def __init__(self, cluster: RedisNode, tally: Tally, reporter: Reporter, *, is_expiry_absolute: bool) -> None:
         self._cluster = cluster
         self._tally = tally
         self._is_expiry_absolute = is_expiry_absolute
-        self._payload_bytes_max = self._ask_payload_bytes_max()
-        self._large = LargeKeys(
-            cluster,
-            tally,
-            reporter,
-            is_expiry_absolute=is_expiry_absolute,
-            word_bytes_max=self._payload_bytes_max,
-            too_long=self.too_long,
+        self._check_length = self._new_length_check()
+        self._large = self.large_keys_type(
+            cluster, tally, reporter, is_expiry_absolute=is_expiry_absolute, check_length=self._check_length
         )
+
+    def _new_length_check(self) -> Callable[[int], None]:
+        """Return a function that raises LeftOutError for the length of a value that the cluster does not accept."""
+        bytes_max = self._ask_payload_bytes_max()
+
+        def check(length: int) -> None:
+            if length > bytes_max:
+                raise LeftOutError(TOO_LONG)
+
+        return check
 
     def _ask_payload_bytes_max(self) -> int:
         """Return `proto-max-bulk-len`, or its default if CONFIG is renamed or forbidden, as it often is."""
@@ -97,14 +102,17 @@ class Writer:
 
     def write_library(self, source: bytes) -> bool:
         """Load a library of functions, and return whether the cluster has accepted it."""
-        (reply,) = self._cluster.ask([b"FUNCTION", b"RESTORE", dumped_library(source), b"REPLACE"])
-        if isinstance(reply, Exception):
+        payload = dumped_library(source)
+        try:
+            self._check_length(len(payload))
+            (reply,) = self._cluster.ask([b"FUNCTION", b"RESTORE", payload, b"REPLACE"])
+            if isinstance(reply, Exception):
+                raise LeftOutError(f"{self._cluster.called} answered: {refusal_of(reply)}")
+        except LeftOutError as error:
             name = _LIBRARY_NAME.match(source)
-            self._tally.fail(
-                b"the function library " + (name[1] if name else b"without a name"),
-                f"{self._cluster.called} answered: {refusal_of(reply)}",
-            )
-        return not isinstance(reply, Exception)
+            self._tally.fail(b"the function library " + (name[1] if name else b"without a name"), str(error))
+            return False
+        return True
 
     def write_index(self, index: Index) -> None:
         write_index(self._cluster, index, self._tally)
@@ -118,8 +126,8 @@ class Writer:
             raise LeftOutError(DAMAGED if isinstance(error, MalformedDumpError) else str(error)) from None
         if not last:
             raise LeftOutError(DAMAGED)
-        if item.kind.code == STRING and end_of(*last[0]) > self._payload_bytes_max:
-            raise LeftOutError(TOO_LONG)
+        if item.kind.code == STRING:
+            self._check_length(end_of(*last[0]))
         try:
             self._large.write_elements(item.key, item.kind, item.elements, expiry=item.expiry, read_at=read_at)
         except NotOfferedError:
@@ -132,8 +140,8 @@ class Writer:
     def _write_large(self, item: Item, value: Value) -> None:
         """Write in pieces if possible. Fall back to one command for earlier releases, and for users without rights."""
         is_string = value.kind.code == STRING
-        if is_string and len(value.elements[0]) > self._payload_bytes_max:
-            raise LeftOutError(TOO_LONG)
+        if is_string:
+            self._check_length(len(value.elements[0]))
         if value.kind.is_divisible or (is_string and isinstance(item, Bitmap)):
             kind = value.kind
             elements = kind.cells_of(value.elements) if kind.pieces is None else kind.pieces.divide(value.elements)
@@ -159,14 +167,19 @@ class Writer:
     def _restore(self, items: list[Item]) -> None:
         sent: list[Item] = []
         for item in items:
-            if len(item.payload) > self._payload_bytes_max:
-                self._tally.fail(item.key, self.too_long)
+            try:
+                self._check_length(len(item.payload))
+            except LeftOutError as error:
+                self._note_too_long(item, str(error))
             else:
                 sent.append(item)
         options: Command = [b"REPLACE", b"ABSTTL"] if self._is_expiry_absolute else [b"REPLACE"]
         replies = self._cluster.ask(*[[b"RESTORE", *item, *options] for item in sent]) if sent else []
         for item, reply in zip(sent, replies, strict=True):
             self._note(item, reply)
+
+    def _note_too_long(self, item: Item, reason: str) -> None:
+        self._tally.fail(item.key, reason)
 
     def _note(self, item: Item, reply: Any) -> None:
         if not isinstance(reply, Exception):

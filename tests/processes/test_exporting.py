@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+import re
 import signal
 from collections.abc import Callable
 from pathlib import Path
@@ -12,7 +14,9 @@ import redis
 
 from respkv.cli import following as run
 from respkv.copying import export_writer, redis_source
+from respkv.copying.follow import mirror
 from respkv.copying.follow.cluster_source import LiveCluster
+from respkv.copying.follow.follower import Follower
 from respkv.datatypes.types.entry_ids import pack_id
 from respkv.datatypes.types.streams import LATE_PREFIX
 from respkv.placement.slots import key_slot
@@ -127,6 +131,71 @@ def test_nothing_is_overwritten_without_consent(ours: Server, theirs: Server, ex
     assert (theirs.data(0, 2), theirs.run("FCALL hello 0")) == (ours.data(0, 2), b"hi")
 
 
+@pytest.mark.parametrize("is_managed", [False, True])
+def test_a_key_beyond_the_limits_of_the_target_is_named_and_keeps_its_old_value(
+    ours: Server, theirs: Server, export: Export, monkeypatch: pytest.MonkeyPatch, *, is_managed: bool
+) -> None:
+    monkeypatch.setattr(redis_source, "BATCH_BYTES_MAX", 2_000_000)
+    source, noise = ours[0], random.Random(1).randbytes
+    source.set("text", noise(1_200_000))
+    source.rpush("list", "first", noise(1_200_000), noise(1_200_000))
+    source.rpush("divisible", *(noise(100_000) for _ in range(12)))
+    source.expire("divisible", 1000)
+    limit = "client-query-buffer-limit" if is_managed else "proto-max-bulk-len"
+    theirs.run("MSET text old list old divisible old", f"CONFIG SET {limit} 1mb")
+    if is_managed:
+        theirs.run("ACL SETUSER default -config -rename")
+    code, said = export(theirs.url, "--replace")
+    reason = (
+        "the target accepts: it drops a request of 1200000 bytes" if is_managed else f"the target's {limit} (1048576"
+    )
+    assert (code, f": the value is longer than {reason}" in said, limit in said) == (1, True, True), said
+    assert re.search("not copied: (text, list|list, text): ", said), said
+    assert theirs.run("MGET text list") == [b"old", b"old"]
+    assert theirs.run("LRANGE divisible 0 -1") == source.lrange("divisible", 0, -1)
+    assert (theirs.run("DBSIZE"), 0 < theirs.run("TTL divisible") <= 1000) == (3, True)
+
+
+def test_a_managed_service_gets_all_keys_and_its_own_writes_are_undone(
+    ours: Server, theirs: Server, export: Export, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ours.run("SET a 1", "RPUSH l x y", "SADD s x", "ZADD z 1.5 x", "HSET h f v", "EXPIRE h 1000")
+    theirs.run("ACL SETUSER managed on >x ~* +@all -client -function -restore -config")
+    begin_round = Follower.begin_round
+
+    def overwriting(follower: Follower, *, is_watching: bool) -> float:
+        if not is_watching:
+            while follower.waiting_count:
+                follower.step()
+            theirs.run("SET a foreign")
+        return begin_round(follower, is_watching=is_watching)
+
+    monkeypatch.setattr(Follower, "begin_round", overwriting)
+    code, said = export(f"redis://managed:x@{HOST}:{theirs.port}")
+    assert (code, "warning: the target does not report changed keys" in said) == (0, True), said
+    assert theirs.data() == ours.data()
+
+
+def test_a_library_stays_until_its_replacement_is_known_to_load(ours: Server, theirs: Server, export: Export) -> None:
+    ours[0].function_load(LIBRARY)
+    theirs[0].function_load(LIBRARY.replace("name=mine", "name=former").replace("'hi'", "'theirs'"))
+    theirs.run("ACL SETUSER default -function|restore")
+    code, said = export(theirs.url, "--replace-all")
+    assert (code, "the function library mine" in said, theirs.run("FCALL hello 0")) == (1, True, b"theirs"), said
+    theirs.run("ACL SETUSER default +@all")
+    code, said = export(theirs.url, "--replace-all")
+    assert (code, theirs.run("FCALL hello 0")) == (0, b"hi"), said
+
+
+def test_a_key_that_the_target_alters_is_not_blamed_on_writers(
+    ours: Server, theirs: Server, export: Export, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(mirror, "_setting", lambda item, text: [b"SET", item.key, text + b"!"])
+    ours.run("SET a 1")
+    code, said = export(theirs.url)
+    assert (code, "not copied: a: it differs after each copy" in said, "writers" in said) == (1, True, False), said
+
+
 def test_without_follow_writers_make_it_fail(
     ours: Server, theirs: Server, export: Export, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -165,9 +234,11 @@ def test_both_sides_have_their_own_login(
 def test_another_cluster_gets_all_types_and_indexes(ours: Server, export: Export, tmp_path: Path) -> None:
     ours.run("JSON.SET document $ [1,2.5]", "BF.ADD filter a", "HSET h n 1", f"HPEXPIREAT h {EXPIRY_MS} FIELDS 1 n")
     ours.run("FT.CREATE numbers SCHEMA n NUMERIC", "FT.ALIASADD alias numbers", "SELECT 7", "SET seven 7")
+    ours[7].rpush("long", *range(5000))
     with running_cluster(tmp_path, count=1, directives=("--ring-size", "16")) as other:
         theirs = Server(other[0].port)
-        code, said = export(theirs.url)
+        theirs.run("SELECT 7", "SET long old")
+        code, said = export(theirs.url, "--replace")
         ours.run("FT.DROPINDEX numbers")
         assert (code, "warning" in said) == (0, False), said
         assert [theirs.run(line) for line in ("JSON.GET document", "BF.EXISTS filter a")] == [b"[1,2.5]", 1]

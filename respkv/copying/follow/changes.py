@@ -21,7 +21,7 @@ from contextlib import contextmanager, suppress
 from itertools import islice, takewhile
 from typing import Any, Final
 
-from respkv.client.connection import Address, UnreachableError, connect, explained, refusal_of
+from respkv.client.connection import Address, UnreachableError, connect, explained
 from respkv.client.redis_node import REPEATED
 from respkv.errors import RefusedError
 from respkv.resp.reply_stream import ReplyStream
@@ -121,8 +121,12 @@ class Listener:
         prefix: bytes,
         chosen: Callable[[list[bytes]], Iterable[bytes]],
         is_source: bool,
+        is_optional: bool = False,
     ) -> None:
-        """The server reports only keys with `prefix`. `chosen` filters and renames them for the backlog."""
+        """The server reports only keys with `prefix`. `chosen` filters and renames them for the backlog.
+
+        With `is_optional`, a server may refuse tracking. The listener then only notices a lost connection.
+        """
         self._address, self._backlog, self._chosen = address, backlog, chosen
         self._heard_until = -math.inf
         self._is_source = is_source
@@ -131,6 +135,8 @@ class Listener:
         """Whether the connection was closed because the names arrived too fast."""
         self.is_limited = False
         """Whether the server limits what it buffers for this connection."""
+        self.refusal = ""
+        """The error with which the server has refused tracking."""
         self._ended = threading.Event()
         self._connection = connect(address, timeout_s=SILENCE_S_MAX).connection_pool.make_connection()
         with explained(address):
@@ -138,18 +144,29 @@ class Listener:
             # redis-py only passes these messages to its own cache.
             self._socket: socket.socket = self._connection._sock  # noqa: SLF001
             self._replies = ReplyStream(self._receive)
-            for command in ([b"HELLO", b"3"], [b"CLIENT", b"TRACKING", b"ON", b"BCAST", b"PREFIX", prefix], [b"PING"]):
-                if isinstance(reply := self._ask(command), Exception):
-                    self._connection.disconnect()
-                    if str(reply).startswith(_NOT_NOW):
-                        raise UnreachableError(f"{address} answered: {reply}")
-                    raise RefusedError(
-                        f"{address} does not name the keys that change: {refusal_of(reply).rstrip('.')}. "
-                        "--follow needs Redis 6 or later, and a user with +hello +ping +client|tracking"
-                    )
+            tracking = [b"CLIENT", b"TRACKING", b"ON", b"BCAST", b"PREFIX", prefix]
+            self.refusal = self._refusal_of([b"HELLO", b"3"]) or self._refusal_of(tracking)
+            if refusal := ("" if is_optional else self.refusal) or self._refusal_of([b"PING"]):
+                self._connection.disconnect()
+                needs = "--follow needs Redis 6 or later, and a user with +hello +ping +client|tracking"
+                raise RefusedError(
+                    f"{address} answered: {refusal}. The user needs +ping"
+                    if is_optional
+                    else f"{address} does not name the keys that change: {refusal}. {needs}"
+                )
             if is_source:
                 self.is_limited = not isinstance(self._ask([b"SUBSCRIBE", b"__redis__:invalidate"]), Exception)
         threading.Thread(target=self._listen, daemon=True).start()
+
+    def _refusal_of(self, command: list[bytes]) -> str:
+        """Send a command, and return its error or an empty string. Raises UnreachableError for a temporary one."""
+        reply = self._ask(command)
+        if not isinstance(reply, Exception):
+            return ""
+        if str(reply).startswith(_NOT_NOW):
+            self._connection.disconnect()
+            raise UnreachableError(f"{self._address} answered: {reply}")
+        return str(reply).partition(", with args beginning with")[0].rstrip(".")
 
     @property
     def is_lost(self) -> bool:

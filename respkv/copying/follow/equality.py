@@ -5,13 +5,16 @@ Differences that only time causes are ignored: keys and fields about to expire, 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from typing import Any, Final
 
 from respkv.copying.follow.fingerprints import Fingerprint
 from respkv.copying.redis_source import AnyItem, Item, LongItem
 from respkv.datatypes.dumps import restored
+from respkv.datatypes.json.texts import decode_stored
 from respkv.datatypes.kinds.base import Kind, Pieces
+from respkv.datatypes.kinds.documents import DOCUMENT_KIND
 from respkv.datatypes.kinds.streams import STREAM_KIND
 from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.rdb.encoding import FOOTER_BYTES
@@ -22,6 +25,8 @@ from respkv.errors import ClientError
 
 EXPIRY_SLACK_MS: Final = 2000
 """A copy gets the remaining time of its key, so it expires later by as long as the copy took."""
+ROUNDING_ULPS: Final = 4
+"""RedisJSON does not parse a long decimal to the nearest double. It was measured to miss by up to two doubles."""
 
 
 def is_stream(item: AnyItem) -> bool:
@@ -44,6 +49,27 @@ def are_payloads_equal(first: bytes, second: bytes, *, now_ms: int) -> bool:
         return content_of(first, now_ms=now_ms) == content_of(second, now_ms=now_ms)
     except ClientError:
         return False
+
+
+def is_rounded_document(original: bytes, copy: bytes) -> bool:
+    """Return whether two payloads are JSON documents that differ at most in the last digits of decimals."""
+    try:
+        (kind, text), (other_kind, other_text) = restored(original), restored(copy)
+    except ClientError:
+        return False
+    return kind is other_kind is DOCUMENT_KIND and _is_rounded(decode_stored(text), decode_stored(other_text))
+
+
+def _is_rounded(original: Any, copy: Any) -> bool:
+    if type(original) is not type(copy):
+        return False
+    if isinstance(original, float):
+        return bool(abs(original - copy) <= ROUNDING_ULPS * math.ulp(original))
+    if isinstance(original, dict):
+        return list(original) == list(copy) and all(map(_is_rounded, original.values(), copy.values()))
+    if isinstance(original, list):
+        return len(original) == len(copy) and all(map(_is_rounded, original, copy))
+    return bool(original == copy)
 
 
 def are_cells_equal(

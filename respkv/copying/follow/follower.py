@@ -40,7 +40,13 @@ COPIES_MAX: Final = 3
 """How many times a key is copied if it keeps differing, although the source has reported no change."""
 FAILED_MAX: Final = 100_000
 DIFFERENCES_MAX: Final = 10_000
-KEEPS_DIFFERING: Final = "it differs after each copy. Does {} evict it, or does a client write it there?"
+KEEPS_DIFFERING: Final = (
+    "it differs after each copy. Does {} evict it or store it differently, or does a client write it there?"
+)
+UNTRACKED: Final = (
+    "warning: the target does not report changed keys ({}). So all keys are compared again at the end, "
+    "and no other client may write there during that time"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,6 +141,8 @@ class Follower:
         self.source.look(is_ending=self._is_ending)
         self._target.look()
         if not self._has_looked:
+            if self._target.refusal:
+                self._reporter.complain(UNTRACKED.format(self._target.refusal))
             self._has_looked, self._unnamed = True, self._unnamed_changes()
         for number, target in self._new_databases().items():
             self._add_mirror(number, target)
@@ -182,14 +190,22 @@ class Follower:
 
     def _compare(self, names: list[bytes]) -> None:
         for mirror in self.mirrors.values() if names else ():
-            compared = [name for name in names if name not in mirror.failed]
-            differing = set(mirror.differing(compared)) if compared else set()
-            for name in compared if self._copies else ():
-                if name not in differing:
-                    self._copies.pop((mirror.database, name), None)
-            self._note_differences(differing)
-            if again := [name for name in differing if name not in self._changed and self._may_copy(mirror, name)]:
+            differing = self._differing(mirror, names)
+            left = differing
+            while again := [name for name in left if name not in self._changed and self._may_copy(mirror, name)]:
                 self._copy(mirror, again)
+                # At the end, a key that no copy makes equal must fail now, or it would count as the work of a writer.
+                left = self._differing(mirror, again) if self._is_ending else set()
+            self._note_differences(name for name in differing if name not in mirror.failed)
+
+    def _differing(self, mirror: Mirror, names: list[bytes]) -> set[bytes]:
+        """Compare keys, and forget the earlier copies of those that are equal."""
+        compared = [name for name in names if name not in mirror.failed]
+        differing = set(mirror.differing(compared)) if compared else set()
+        for name in compared if self._copies else ():
+            if name not in differing:
+                self._copies.pop((mirror.database, name), None)
+        return differing
 
     def _may_copy(self, mirror: Mirror, name: bytes) -> bool:
         """Count another copy of a key that differs, and give up after the last."""
@@ -288,6 +304,8 @@ class Follower:
 
         With `is_watching`, `take_differences` will tell which keys were not equal.
         """
+        if self._target.refusal and not self._is_ending:
+            self.compare_all("the target does not report changed keys")
         self._is_ending, self._resting, began = True, {}, time.monotonic()
         self._differences = (self._differences or []) if is_watching else None
         self.look()

@@ -12,7 +12,8 @@ from redis.exceptions import NoPermissionError
 
 from respkv.client.connection import refusal_of
 from respkv.client.redis_node import Command, RedisNode, batched, is_unknown
-from respkv.copying.export_writer import writer_for
+from respkv.copying.export_drafts import WRITE_AGAIN
+from respkv.copying.export_writer import RedisWriter, writer_for
 from respkv.copying.follow import equality
 from respkv.copying.follow.source import LiveSource, Places, Selection
 from respkv.copying.redis_source import (
@@ -73,6 +74,8 @@ class Mirror:
         self._writer = writer_for(target, self._unwritten, reporter)
         self.failed: dict[bytes, str] = {}
         """The keys whose last copy has failed, with the reason."""
+        self.rounded: bytes | None = None
+        """One of the JSON documents whose decimals the target has rounded."""
         self.streams: set[bytes] = set()
         self.knows_all_streams = True
 
@@ -89,6 +92,11 @@ class Mirror:
 
         Returns those that were written, each large one with the seconds that it took.
         """
+        written = self._copy(names)
+        again = [name for name in written if self.failed.get(name) == WRITE_AGAIN]
+        return written | self._copy(again) if again else written
+
+    def _copy(self, names: list[bytes]) -> dict[bytes, float]:
         places, prefix = self._source.locate(self.database, names), self._selection.prefix
         failed = dict(places.refused)
         written: dict[bytes, float] = {}
@@ -188,9 +196,17 @@ class Mirror:
             elif item.key in texts:
                 is_equal &= copy == texts[item.key]
             else:
-                is_equal &= isinstance(copy, bytes) and equality.are_payloads_equal(item.payload, copy, now_ms=now_ms)
+                is_equal &= isinstance(copy, bytes) and self._is_copy(item, copy, now_ms)
             if not is_equal:
                 yield item.key
+
+    def _is_copy(self, item: Item, copy: bytes, now_ms: int) -> bool:
+        if equality.are_payloads_equal(item.payload, copy, now_ms=now_ms):
+            return True
+        is_rounded = isinstance(self._writer, RedisWriter) and equality.is_rounded_document(item.payload, copy)
+        if is_rounded:
+            self.rounded = item.key
+        return is_rounded
 
     def _payloads(self, names: list[bytes]) -> dict[bytes, Any]:
         """Return the replies to DUMP. A value in a version that respkv cannot read is asked for in another way."""

@@ -74,10 +74,9 @@ class Rest:
         if not self._plan.has_definitions:
             return []
         nodes = self._follower.source.nodes
-        libraries = self._libraries.copy(nodes, tally)
-        for name in self._libraries.surplus if self._owns_libraries else ():
-            if self._may_delete(_shown_library(name), tally) and self._libraries.delete(name, tally):
-                libraries.append(name)
+        libraries = self._libraries.copy(
+            nodes, tally, may_delete=lambda name: self._owns_libraries and self._may_delete(_shown_library(name), tally)
+        )
         indexes = self._indexes.copy(nodes[0], self._follower.targets(), tally)
         for number, name in self._indexes.surplus(self._databases(), tally):
             shown = shown_index(name) + (b" in database %d" % number if number else b"")

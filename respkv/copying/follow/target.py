@@ -1,4 +1,7 @@
-"""Tracks the side that is written to, so that each key which changes there is compared with the source."""
+"""Tracks the side that is written to, so that each key which changes there is compared with the source.
+
+The target of an export may refuse tracking, as managed services do. The follower then compares all keys at the end.
+"""
 
 from __future__ import annotations
 
@@ -9,9 +12,11 @@ from respkv.copying.follow.changes import Backlog, Listener
 from respkv.copying.follow.source import LiveSource, Selection
 
 
-def _listener(address: Address, backlog: Backlog, selection: Selection) -> Listener:
+def _listener(address: Address, backlog: Backlog, selection: Selection, *, is_optional: bool) -> Listener:
     prefix = selection.prefix + selection.start
-    return Listener(address, backlog, prefix=prefix, chosen=selection.of_cluster, is_source=False)
+    return Listener(
+        address, backlog, prefix=prefix, chosen=selection.of_cluster, is_source=False, is_optional=is_optional
+    )
 
 
 class WatchedRedis(LiveSource):
@@ -20,7 +25,12 @@ class WatchedRedis(LiveSource):
     called = "the target"
 
     def _new_listener(self, address: Address) -> Listener:
-        return _listener(address, self._backlog, self._selection)
+        return _listener(address, self._backlog, self._selection, is_optional=True)
+
+    @property
+    def refusal(self) -> str:
+        """The error with which a master has refused tracking, or an empty string."""
+        return next((each.refusal for each in self._listeners.values() if each.refusal), "")
 
 
 class WatchedCluster:
@@ -32,6 +42,10 @@ class WatchedCluster:
         self._cluster, self._backlog, self._selection = cluster, backlog, selection
         self._listener: Listener | None = None
 
+    @property
+    def refusal(self) -> str:
+        return self._listener.refusal if self._listener else ""
+
     def close(self) -> None:
         if self._listener:
             self._listener.close()
@@ -39,7 +53,8 @@ class WatchedCluster:
     def look(self) -> None:
         former = self._listener
         if former is None or former.is_lost:
-            self._listener = _listener(self._cluster.address, self._backlog, self._selection)
+            is_export = isinstance(self._cluster, Target)
+            self._listener = _listener(self._cluster.address, self._backlog, self._selection, is_optional=is_export)
             if former is not None:
                 self._backlog.note_gap(f"the connection to {self._cluster.address} was lost")
 
