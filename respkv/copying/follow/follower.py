@@ -195,7 +195,8 @@ class Follower:
             while again := [name for name in left if name not in self._changed and self._may_copy(mirror, name)]:
                 self._copy(mirror, again)
                 # At the end, a key that no copy makes equal must fail now, or it would count as the work of a writer.
-                left = self._differing(mirror, again) if self._is_ending else set()
+                # Streams are exempt, because their consumers are writers that the source does not report.
+                left = self._differing(mirror, [*set(again) - mirror.streams]) if self._is_ending else set()
             self._note_differences(name for name in differing if name not in mirror.failed)
 
     def _differing(self, mirror: Mirror, names: list[bytes]) -> set[bytes]:
