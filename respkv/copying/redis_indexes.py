@@ -108,7 +108,8 @@ def _read_back(cluster: RedisNode, name: bytes) -> Index | None:
 def write_index(cluster: RedisNode, index: Index, tally: Tally) -> bool:
     """Create an index in the selected database, in place of a different one or of an alias with its name.
 
-    The aliases of a replaced index stay. Returns whether the index is there with all its aliases.
+    A replaced index keeps its synonyms, and the aliases that the server lists. Returns whether the index is there with
+    all its aliases.
     """
     if isinstance(cluster, Target) and INDEXES in cluster.lacks:
         tally.fail(shown_index(index.name), f"the target cannot hold {INDEXES}")
@@ -123,7 +124,7 @@ def write_index(cluster: RedisNode, index: Index, tally: Tally) -> bool:
         reply = _refusal_of_trial(cluster, creation)
         reply = reply or cluster.ask([b"FT.ALIASDEL", index.name], creation, together=2)[1]
     elif _EXISTS.search(str(reply)):
-        if (other := _read_back(cluster, index.name)) and are_equivalent(other, index):
+        if (other := _read_back(cluster, index.name)) and _is_copy(other, of=index, on=cluster):
             reply, aliases = b"OK", tuple([alias for alias in aliases if alias not in other.aliases])
         else:
             # respkv validates the arguments before it looks at the name, and Redis afterwards.
@@ -138,6 +139,11 @@ def write_index(cluster: RedisNode, index: Index, tally: Tally) -> bool:
 
 def _is_respkv(cluster: RedisNode) -> bool:
     return not isinstance(cluster, Target) or cluster.is_respkv
+
+
+def _is_copy(found: Index, *, of: Index, on: RedisNode) -> bool:
+    """Return whether an index that a server has is what `write_index` would create there."""
+    return are_equivalent(found, of if _is_respkv(on) else Index(of.name, _without_mark(of.words), of.database))
 
 
 def _creation_of(cluster: RedisNode, index: Index) -> list[bytes]:
@@ -158,8 +164,10 @@ def _refusal_of_trial(cluster: RedisNode, creation: list[bytes]) -> Exception | 
 def _replace(cluster: RedisNode, creation: list[bytes], old: Index | None, tally: Tally) -> Any:
     """Drop an index, and return the reply to the creation of the new one. If that fails, the old one is put back."""
     name = creation[1]
+    (synonyms,) = [[]] if _is_respkv(cluster) else cluster.ask([b"FT.SYNDUMP", name])
     dropped, reply = cluster.ask([b"FT.DROPINDEX", name], creation, together=2)
     if not isinstance(reply, Exception):
+        _add_synonyms(cluster, name, synonyms, tally)
         return reply
     if isinstance(dropped, Exception):
         return dropped
@@ -167,7 +175,17 @@ def _replace(cluster: RedisNode, creation: list[bytes], old: Index | None, tally
         tally.fail(b"the former version of " + shown_index(name), "it was dropped, and could not be put back")
     else:
         _change_aliases(cluster, [[b"FT.ALIASUPDATE", alias, name] for alias in old.aliases], tally)
+        _add_synonyms(cluster, name, synonyms, tally)
     return reply
+
+
+def _add_synonyms(cluster: RedisNode, name: bytes, dump: Any, tally: Tally) -> None:
+    """Give a new index the synonyms of the one that it replaces. `dump` is the reply of that one to FT.SYNDUMP."""
+    pairs = zip(dump[::2], dump[1::2], strict=True) if isinstance(dump, list) else ()
+    updates = [[b"FT.SYNUPDATE", name, group, term] for term, groups in pairs for group in groups]
+    if refusals := [reply for reply in cluster.ask(*updates) if isinstance(reply, Exception)]:
+        reason = f"{cluster.called} answered: {refusal_of(refusals[0])}"
+        tally.fail_in_part(b"the synonyms of " + shown_index(name), reason)
 
 
 def _without_mark(words: tuple[bytes, ...]) -> tuple[bytes, ...]:
@@ -256,7 +274,7 @@ class Indexes:
             number = targets[index.database] if targets else index.database
             if index.name in ours.get(number, ()):
                 other = _read_back(self._in_database(number), index.name)
-                found += [] if other and are_equivalent(other, index) else [index.name]
+                found += [] if other and _is_copy(other, of=index, on=self._cluster) else [index.name]
         return found
 
     def surplus(self, databases: Container[int], tally: Tally) -> list[Place]:
@@ -281,8 +299,17 @@ class Indexes:
             gone = [[b"FT.ALIASDEL", alias] for alias in sorted(copied) if (place[0], alias) not in self._aliases]
             if _change_aliases(cluster, gone, tally) and write_index(cluster, index, tally):
                 self._written[place] = index, _read_back(cluster, index.name)
+                if present and not _is_copy(present, of=index, on=cluster):
+                    self._warn_of_aliases(cluster, index.name)
                 yield index.name
         tally.enter(0)
+
+    def _warn_of_aliases(self, cluster: RedisNode, name: bytes) -> None:
+        if not _is_respkv(cluster) and aliases_of(cluster, [name]) is None:
+            self._reporter.complain(
+                f"warning: {shown_index(name).decode(errors='replace')} was replaced, and the target does not list "
+                "aliases. If it had any that the cluster lacks, add them again with FT.ALIASADD"
+            )
 
     def drop(self, place: Place, tally: Tally) -> bool:
         """Drop an index of the cluster, and return whether that has changed anything."""

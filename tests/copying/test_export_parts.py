@@ -23,6 +23,7 @@ from respkv.datatypes.kinds.documents import dump_text
 from respkv.datatypes.rdb.encoding import sealed
 from respkv.datatypes.rdb.files import Index
 from respkv.placement.slots import key_slot
+from respkv.search.definitions import APPROXIMATE, EXACT
 from tests.simulation.scene import Scene
 from tests.support.simulated_node import SimulatedNode
 
@@ -80,7 +81,7 @@ class Picky(Target):
 
     def __init__(self, node: SimulatedNode, refuses: Any) -> None:
         RedisNode.__init__(self, node.address)
-        self._node, self._refuses, self.dropped = node, refuses, []
+        self._node, self._refuses, self.dropped, self.synonyms = node, refuses, [], []
 
     def in_database(self, number: int) -> RedisNode:
         return self
@@ -93,6 +94,11 @@ class Picky(Target):
             return redis.ResponseError("DB index is out of range")
         if command[0] == b"FT.CREATE" and command[1] not in self._node.demand(b"FT._LIST") and self._refuses(command):
             return redis.ResponseError("Invalid field type")
+        if command[0] == b"FT.SYNDUMP":
+            return [b"car", [b"g"], b"auto", [b"g", b"h"]]
+        if command[0] == b"FT.SYNUPDATE":
+            self.synonyms.append(b" ".join(command[1:]))
+            return b"OK"
         if command[0] == b"FT.DROPINDEX":
             self.dropped.append(command[1])
         return self._node.ask_once([command])[0]
@@ -113,6 +119,14 @@ def test_an_index_is_dropped_only_for_one_that_works(refuses: Any, kind: bytes, 
     assert (is_written, tally.has_reason("Invalid field type")) == (kind == b"GEO", kind != b"GEO")
     assert (node.demand(b"FT._LIST"), b"i" in target.dropped) == ([b"i"], is_dropped)
     assert kind in node.demand(b"FT.INFO", b"live")[7][0]
+    assert target.synonyms == [b"i g car", b"i g auto", b"i h auto"] * is_dropped
+
+
+def test_an_unchanged_approximate_index_is_not_replaced() -> None:
+    schema = "SCHEMA v VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2"
+    target = Picky(node_with(f"FT.CREATE i {EXACT.decode()} {schema}"), lambda _: False)
+    assert write_index(target, Index(b"i", (APPROXIMATE, *schema.encode().split()), 0), Tally("copied"))
+    assert target.dropped == []
 
 
 @pytest.mark.parametrize(("is_refused", "surplus"), [(True, []), (False, [(0, b"v1")])])
