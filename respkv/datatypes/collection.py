@@ -253,21 +253,22 @@ class Collection(Parts):
             self.set_expiry(version, FOREVER)
 
     def keep_only(self, kind: int, ranks: list[tuple[int, int]]) -> None:
-        """Trim a list or a stream to some ranges of ranks, without reading the removed cells.
+        """Trim a list, a stream or a sorted set to some ranges of ranks, without reading the removed cells.
 
-        A change must have begun. The kept cells keep their versions. As after `clear`, the delta is the whole remaining
-        collection.
+        A change must have begun. The kept cells keep their versions. As with `clear`, no receipts are written, and the
+        delta is the whole remaining collection.
         """
         part = self.parts[kind]
         kept: dict[bytes, Cell] = {}
         for start, stop in ranks:
-            for names, cells in part.cells.ranges(start, stop):
-                for name in names:
-                    kept[name] = cells[name]
+            kept.update(part.cells_in_ranks(start, stop))
         self._keep_touched()
         self._remove_parts([kind])
-        self.parts[kind] = KINDS.all[kind].new_part(Cells(kept, is_ordered=True))
-        self.parts[kind].context = self.context
+        part = self.parts[kind] = KINDS.all[kind].new_part(Cells(kept, is_ordered=KINDS.all[kind].is_ordered))
+        part.context = self.context
+        self.link_parts()
+        if part.cells.is_divided:
+            part.build_order()
         self._is_cleared = True
 
     def _remove_elements(self) -> None:

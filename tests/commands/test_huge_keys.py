@@ -81,7 +81,7 @@ SUNION S {k}few | SINTER S S | SDIFF S {k}few | SUNIONSTORE {k}out S | SINTERSTO
 SINTERCARD 1 S | ZRANGE Z 0 -1 | ZREVRANGE Z 0 -1 | ZRANGEBYSCORE Z -inf +inf | ZREVRANGEBYSCORE Z +inf -inf
 ZRANGEBYLEX Z - + | ZREVRANGEBYLEX Z + - | ZRANGESTORE {k}out Z 0 -1 | ZPOPMIN Z 1900 | ZPOPMAX Z 1900
 ZMPOP 1 Z MIN COUNT 1900 | BZMPOP 0 1 Z MIN COUNT 1900 | ZRANDMEMBER Z 1900 | ZREMRANGEBYRANK Z 0 900
-ZREMRANGEBYSCORE Z 0 900 | ZREMRANGEBYLEX Z [e3 + | ZUNION 1 Z | ZINTER 2 Z S | ZDIFF 1 Z | ZINTERCARD 1 Z
+ZREMRANGEBYSCORE Z 0 900 | ZREMRANGEBYLEX E [e3 + | ZUNION 1 Z | ZINTER 2 Z S | ZDIFF 1 Z | ZINTERCARD 1 Z
 ZUNIONSTORE {k}out 1 Z | ZINTERSTORE {k}out 1 Z | ZDIFFSTORE {k}out 1 S | GEOSEARCH G FROMMEMBER e9 BYRADIUS 9000 km
 GEOSEARCHSTORE {k}out G FROMMEMBER e9 BYRADIUS 9000 km | GEORADIUS G 1 1 9000 km | GEORADIUS_RO G 1 1 9000 km
 GEORADIUSBYMEMBER G e9 9000 km | GEORADIUSBYMEMBER_RO G e9 9000 km | XRANGE X - + | XREVRANGE X + - COUNT 1900
@@ -137,7 +137,7 @@ class Cold:
         return replies[-1], self.elements.cache.reads_total - before
 
     def versions(self) -> list[object]:
-        keys = [words[0] for words in commands_in("L|H|S|Z|G|X|F|B|{k}out|{k}free|other")]
+        keys = [words[0] for words in commands_in("L|H|S|Z|E|G|X|F|B|{k}out|{k}free|other")]
         found = [self.client("RESPKV", "VERSION", key) for key in keys]
         assert "ReplyError" not in repr(found)
         return found
@@ -156,6 +156,7 @@ def filling(letter: str) -> list[list[object]]:
             ["HEXPIRE", key, 90000, "FIELDS", 1100, *names[-1100:]],
         ],
         "Z": [["ZADD", key, *chain(*enumerate(names))]],
+        "E": [["ZADD", key, *chain(*[(0, name) for name in names])]],
         "G": [["GEOADD", key, *chain(*places)]],
         "F": [["BF.RESERVE", key, "0.1", 200_000], ["BF.MADD", key, *names]],
         "B": [["RESPKV", "PIECE", key, "string", *chain(*pieces)]],
@@ -211,9 +212,9 @@ def wrong_replies(node: Cold, commands: list[list[str]], way: str) -> dict[str, 
 @pytest.mark.parametrize("way", ["alone", "transaction", "script", "linearizable"])
 def test_each_command_reads_a_few_sections_or_is_refused_and_says_what_to_use(way: str) -> None:
     if way == "linearizable":
-        node = Cold(World(1, db1_consistency="linearizable"), "LSHZGFXB", database=1)
+        node = Cold(World(1, db1_consistency="linearizable"), "LSHZEGFXB", database=1)
     else:
-        node = Cold(World(1, notify_keyspace_events="KEA" if way == "transaction" else ""), "LSHZGFXB")
+        node = Cold(World(1, notify_keyspace_events="KEA" if way == "transaction" else ""), "LSHZEGFXB")
     on_bitmaps = "" if way == "linearizable" else REFUSED_ON_BITMAPS
     refused = commands_in(REFUSED, on_bitmaps, REFUSED_ACROSS if way == "alone" else "")
     usual = commands_in(USUAL, USUAL_ON_BITMAPS, REPLACING)
@@ -410,6 +411,25 @@ def test_a_trim_that_leaves_little_reads_only_that() -> None:
     assert node.run(["LRANGE", "{k}L", "0", "-1"])[0] == [b"e%d" % number for number in range(1000, 1010)]
     assert node.run(["XPENDING", "{k}X", "g"])[0][:2] == [1, b"1000-0"]
     assert node.run(["XLEN", "{k}X"])[0] == 10
+
+
+@pytest.mark.parametrize("way", ["alone", "transaction", "script", "linearizable"])
+def test_a_range_removal_that_leaves_little_reads_only_that(way: str) -> None:
+    if way == "linearizable":
+        node = Cold(World(1, db1_consistency="linearizable"), "ZG", database=1)
+    else:
+        node = Cold(World(1), "ZG")
+    node.client("EXPIRE", "{k}Z", 9000)
+    undone = "redis.call('ZREMRANGEBYRANK', KEYS[1], 0, -11) redis.call('ZRANGE', KEYS[2], 0, -1)"
+    assert TOO_LARGE in str(node.run(["EVAL", undone, "2", "{k}Z", "{k}G"])[0])
+    reply, reads_count = node.run(*in_each_way(["ZREMRANGEBYSCORE", "{k}Z", "2", "1991"], way))
+    assert (reply, reads_count < READS_MAX) == ([1990] if way == "transaction" else 1990, True)
+    kept = [b"e%d" % number for number in (0, 1, *range(1992, COUNT))]
+    assert node.run(["ZRANGE", "{k}Z", "0", "-1"])[0] == kept
+    assert node.client("TTL", "{k}Z") > 0
+    node.client("EXPIRE", "{k}G", 9000)
+    assert node.run(["ZREMRANGEBYRANK", "{k}G", "0", "-1"])[0] == COUNT
+    assert [node.client(*words) for words in commands_in("EXISTS G | ZADD G 1 a | TTL G")] == [0, 1, -1]
 
 
 def test_a_key_of_another_type_and_an_expired_one_are_not_refused() -> None:

@@ -13,6 +13,7 @@ from respkv.commands.shared.gathering import check_named, check_scattered, check
 from respkv.commands.shared.options import parse_mode
 from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.cells import AT_LEAST, AT_MOST
+from respkv.datatypes.elements.directory import Directory
 from respkv.datatypes.elements.names import lists_all, sample
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.base import E, Kind
@@ -59,16 +60,17 @@ def remove(db: Keyspace, key: bytes, kind: Kind[Any, Any], names: list[bytes]) -
     return integer(len(names))
 
 
-def keeps_few(db: Keyspace, key: bytes, cells: Cells, kept: list[tuple[int, int]]) -> bool:
-    """Return whether a trim that keeps these ranks of a list or a stream should use `Collection.keep_only`.
+def keeps_few(db: Keyspace, key: bytes, cells: Directory, kept: list[tuple[int, int]]) -> bool:
+    """Return whether a trim that keeps these ranks should use `Collection.keep_only`.
 
-    Its time then depends only on the kept elements, all of which are sent to the replicas.
+    Its time then depends only on the kept elements, all of which are sent to the replicas. `cells` are those of a list
+    or a stream, or the ranking of a sorted set.
     """
     kept_count = sum([stop - start for start, stop in kept])
     if cells.count - kept_count <= max(KEPT_RATIO * kept_count, sections.CELLS_MAX) or db.holds_copies:
         return False
     is_short = sum([cells.bytes_in_ranks(start, stop) for start, stop in kept]) <= sections.BYTES_MAX
-    return is_short and len(db.collection(key).parts) == 1
+    return is_short and db.collection(key).parts_count() == 1
 
 
 def remove_named(db: Keyspace, words: list[bytes], kind: Kind[Any, Any]) -> bytes:

@@ -85,11 +85,16 @@ def check_count(db: Keyspace, words: list[bytes], cells: Cells, count: int) -> N
 
 def check_scattered(db: Keyspace, words: list[bytes], cells: Cells, count: int) -> None:
     """Check elements of a hash, a set or a sorted set. Each may need a whole section of its own."""
-    if is_huge(db, cells):
-        count = min(count, cells.count)
-        check_size(db, words, _scattered_bytes(cells, count), count=count)
-        if not db.limits.may_scatter(count):
-            raise refusal(words)
+    if not fits_scattered(db, cells, count):
+        raise refusal(words)
+
+
+def fits_scattered(db: Keyspace, cells: Cells, count: int) -> bool:
+    """Return whether `check_scattered` passes."""
+    if not is_huge(db, cells):
+        return True
+    count = min(count, cells.count)
+    return db.fits(_scattered_bytes(cells, count), count=count) and db.limits.may_scatter(count)
 
 
 def _scattered_bytes(cells: Cells, count: int) -> int:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from respkv.commands.shared.elements import elements_of, index_range
-from respkv.commands.shared.gathering import check_scattered, check_size, is_huge
+from respkv.commands.shared.elements import elements_of, index_range, keeps_few
+from respkv.commands.shared.gathering import check_scattered, check_size, fits_scattered, is_huge
 from respkv.commands.shared.options import options_in
 from respkv.commands.sorted_sets.basic import Scored, scored, store
 from respkv.datatypes.kinds.sorted_sets import SORTED_SET_KIND
@@ -16,6 +16,7 @@ from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import READ, WRITE
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.keyspace.keyspace import Keyspace
+from respkv.keyspace.limits import SEARCHED_BYTES_MAX
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_bound, parse_integer
 from respkv.resp.writer import bulks, integer
@@ -292,7 +293,38 @@ def zremrange(db: Keyspace, words: list[bytes]) -> bytes:
     asked = Range(words[0], words[2:])
     members = elements_of(db, words[1], SORTED_SET_KIND)
     start, end = asked.ranks(members)
+    if _keep_rest(db, words[1], members, start=start, end=end):
+        return integer(end - start)
     check_scattered(db, words, members.cells, end - start)
     if start < end:
         db.write(words[1], SORTED_SET_KIND).remove_ranks(start, end)
     return integer(end - start)
+
+
+def _keep_rest(db: Keyspace, key: bytes, members: SortedSet, *, start: int, end: int) -> bool:
+    """Remove a range by replacing the set with its other members, if these are few. Returns whether it did."""
+    kept = [(0, start), (end, len(members.cells))]
+    if not members.cells.is_divided or not keeps_few(db, key, members.ranking(), kept):
+        return False
+    if not _may_omit_receipts(db, key, members, removed_count=end - start):
+        return False
+    db.write(key, SORTED_SET_KIND)
+    db.collection(key).keep_only(SORTED_SET_KIND.code, kept)
+    return True
+
+
+def _may_omit_receipts(db: Keyspace, key: bytes, members: SortedSet, *, removed_count: int) -> bool:
+    """Return whether members may be removed without receipts for their increments (see `keyspace.resets`).
+
+    They may if no receipt is needed. If they are too many to remove one by one, it is enough that no other leader is
+    expected, as for DEL of a large key.
+    """
+    collection, actor = db.collection(key), db.local_actor.actor
+    if not db.rules.merges_writes:
+        return True
+    if not fits_scattered(db, members.cells, removed_count):
+        if not db.rules.resets.expects_other_leaders():
+            return True
+        if members.cells.size_bytes > SEARCHED_BYTES_MAX and collection.parts_with_other_totals(actor):
+            return False
+    return not collection.needs_receipts(actor)

@@ -257,6 +257,10 @@ class Part:
             self.note_reset(name, old[1])
         return old is not None
 
+    def cells_in_ranks(self, start: int, stop: int) -> dict[bytes, Cell]:
+        """Return the cells from the rank `start` up to `stop`, which is not included. Only for types with an order."""
+        return {name: cells[name] for names, cells in self.cells.ranges(start, stop) for name in names}
+
     def copy_from(self, other: Part) -> None:
         """Write all elements of another part of the same type."""
         for name in other.cells:

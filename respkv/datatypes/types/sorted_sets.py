@@ -40,6 +40,7 @@ from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.elements.receipts import NAME_AT
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.types.ranking import Ranking, name_in, ranked_as
+from respkv.pulse import PULSE
 from respkv.versions.records import STAMP_BYTES, VERSION_BYTES, stamp_at
 
 _SCORE: Final = struct.Struct(">d")
@@ -179,6 +180,15 @@ class SortedSet(Part):
         """Remove the members from the rank `start` up to `stop`, which is not included."""
         for member in self.ranking().remove_ranks(start, stop):
             self._remove_unranked(name_in(member))
+
+    def cells_in_ranks(self, start: int, stop: int) -> dict[bytes, Cell]:
+        found: dict[bytes, Cell] = {}
+        for _, name in self.ranking().slice(start, stop) if start < stop else []:
+            PULSE.step()
+            cell = self.cells.get(name)
+            assert cell is not None
+            found[name] = cell
+        return found
 
     def _remove_unranked(self, name: bytes) -> None:
         """Remove the cell of a member that was removed from the ranking."""
