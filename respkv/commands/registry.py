@@ -61,6 +61,7 @@ MODULES: Final = (
     "sets",
     "sorted_sets.algebra",
     "sorted_sets.ranges",
+    "sorted_sets.slices",
     "sorted_sets.basic",
     "keys.sorting",
     "streams.groups",

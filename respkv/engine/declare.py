@@ -56,6 +56,7 @@ class Facts(TypedDict, total=False):
     lists_keys: bool
     covers_cluster: bool
     splits: bool
+    has_slices: bool
     returns_map: bool
     subscribes: bool
     for_subscribers: bool

@@ -15,7 +15,7 @@ from respkv.engine.table import find_forwarded
 from respkv.leader import internal_names as names
 
 _LOOKING: Final = frozenset(
-    (names.FETCH, names.ISOLATE, names.LAST, names.LIST_END, names.MEMBER, names.SECTIONS, names.UNREAD)
+    (names.FETCH, names.ISOLATE, names.LAST, names.LIST_END, names.MEMBER, names.RANGE, names.SECTIONS, names.UNREAD)
 )
 """Internal commands that change no key. They are declared as writes only because the write that follows needs that
 quorum."""

@@ -183,6 +183,8 @@ class Command:
     """Whether any node answers it for the whole cluster unless `PortMode.divides_keys` is set."""
     splits: bool = False
     """Whether it is a write that is split if its keys are in several partitions."""
+    has_slices: bool = False
+    """Whether it goes on in slices if it is refused as too large (see `plans.range_removal`)."""
     returns_map: bool = False
     """Whether clients read the map of slots with it."""
     subscribes: bool = False

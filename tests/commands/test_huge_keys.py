@@ -217,6 +217,8 @@ def test_each_command_reads_a_few_sections_or_is_refused_and_says_what_to_use(wa
         node = Cold(World(1, notify_keyspace_events="KEA" if way == "transaction" else ""), "LSHZEGFXB")
     on_bitmaps = "" if way == "linearizable" else REFUSED_ON_BITMAPS
     refused = commands_in(REFUSED, on_bitmaps, REFUSED_ACROSS if way == "alone" else "")
+    # `test_range_slices.py` has the removals that go on in slices when they are sent alone.
+    refused = [words for words in refused if way != "alone" or not COMMANDS[words[0]].has_slices]
     usual = commands_in(USUAL, USUAL_ON_BITMAPS, REPLACING)
     versions = node.versions()
     assert wrong_refusals(node, refused, way) == {}

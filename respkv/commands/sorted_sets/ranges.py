@@ -266,6 +266,7 @@ def zcount(db: Keyspace, words: list[bytes]) -> bytes:
     event="zremrangebylex",
     key_flags="RW delete",
     instead=_IN_STEPS,
+    has_slices=True,
 )
 @write_command(
     "ZREMRANGEBYSCORE key min:double max:double",
@@ -276,6 +277,7 @@ def zcount(db: Keyspace, words: list[bytes]) -> bytes:
     event="zremrangebyscore",
     key_flags="RW delete",
     instead=_IN_STEPS,
+    has_slices=True,
 )
 @write_command(
     "ZREMRANGEBYRANK key start:integer stop:integer",
@@ -286,6 +288,7 @@ def zcount(db: Keyspace, words: list[bytes]) -> bytes:
     event="zremrangebyrank",
     key_flags="RW delete",
     instead=_IN_STEPS,
+    has_slices=True,
 )
 def zremrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes members in a sorted set within a range of indexes, scores or names. \

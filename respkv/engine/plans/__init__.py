@@ -5,6 +5,7 @@
 `cross_slot`       divides or refuses it if it has keys of several slots in a database with shards.
 `blocking`         repeats it until a key holds something.
 `probes`           finds in one round which of its keys are empty.
+`range_removal`    removes a range of a sorted set in slices, if that is refused as one step.
 `script`           runs the commands of a Lua script; `script_thread` runs a long script in a thread.
 `script_copies`    has the keys of such a script, and finds what it has changed.
 `transaction`      runs the commands of an EXEC.

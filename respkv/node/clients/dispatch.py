@@ -17,6 +17,7 @@ from respkv.engine.monitor import asking_for_calls, show, show_calls
 from respkv.engine.plans.cross_partition import joined
 from respkv.engine.plans.cross_slot import check_divisible, read_each
 from respkv.engine.plans.quorum_read import reply_from
+from respkv.engine.plans.range_removal import REFUSED, remove_in_slices
 from respkv.engine.plans.script import TAKES_LONG, with_rights
 from respkv.engine.plans.script_thread import run_in_thread
 from respkv.engine.plans.transaction import with_stored_names
@@ -426,6 +427,16 @@ class _Waiting:
         else:
             self.end_calls(NO_ITEMS, reply)
 
+    def end_job(self, reply: bytes, quorum: Quorums | None) -> None:
+        """Pass on the leader's reply, or go on in slices if that refuses a removal as too large."""
+        command, words, session = self._command, self._words, self.session
+        if command.has_slices and reply.startswith(REFUSED) and session.hold_for_slices(words[1], self.reply_slot):
+            context = self._dispatcher.context
+            steps = remove_in_slices(context, command, words, refusal=reply)
+            context.operations.start(steps, on_done=self.end, quorum=quorum, client=session.subject)
+        else:
+            self.end(reply)
+
     def end_calls(self, joined: list[list[bytes]], reply: bytes) -> None:
         """Count the calls of a job (see `Job.joined`), and send their replies."""
         dispatcher, command = self._dispatcher, self._command
@@ -551,4 +562,4 @@ class ClientJob(PipelinedJob):
         if self.joined:
             self.waiting.end_calls(self.joined, self.reply)
         else:
-            self.waiting.end(self.reply)
+            self.waiting.end_job(self.reply, self.quorum)

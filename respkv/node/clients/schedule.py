@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from respkv.config.settings import Settings
-from respkv.coordinator.batches import LONG_VALUE_BYTES
+from respkv.coordinator.batches import LONG_VALUE_BYTES, ReplySlot
 from respkv.coordinator.coordinator import Coordinator
 from respkv.engine.client import Client
 from respkv.engine.pause import ClientPause
@@ -62,6 +62,10 @@ class ScheduledClient(Client):
 
     def resume(self) -> None:
         """Go on with the backlog."""
+        raise NotImplementedError
+
+    def hold_for_slices(self, key: bytes, reply_slot: ReplySlot) -> bool:
+        """Let later commands wait for a pending removal. Returns False if it must not go on in slices."""
         raise NotImplementedError
 
     def weigh(self, reply: bytes) -> bytes:

@@ -15,6 +15,8 @@ with `close-on-timeout` the errors of `failures`. Earlier replies are still sent
 Rule 4: As in Redis, replies to commands that arrived together leave together, if that delays them only a little.
 Rule 5: A message follows the replies to the commands that have begun, because one of them may have published it. Only a
 command like BLPOP does not hold messages back.
+Rule 6: A connection never sees its own removal in slices half done. So later commands on the key, and scripts, wait for
+each removal that may need slices. If one needs them unexpectedly after later commands have begun, it stays refused.
 """
 
 from __future__ import annotations
@@ -87,6 +89,7 @@ class Session(ScheduledClient):
         "_joined_count",
         "_own_messages",
         "_postponed",
+        "_removals",
         "_rights",
         "_schedule",
         "_table",
@@ -132,6 +135,8 @@ class Session(ScheduledClient):
         """Set while the barrier consists of transactions that others may join."""
         self._blocked: ReplySlot | None = None
         """The slot of a pending command like BLPOP."""
+        self._removals: list[ReplySlot] = []
+        """The slots of the removals that may go on in slices (rule 6)."""
         self._is_running = False
         """Whether a command runs on the general path, and its reply has no place yet."""
         self._own_messages: list[bytes] = []
@@ -273,6 +278,8 @@ class Session(ScheduledClient):
         if self._schedule.is_full or not command.accepts(len(words)):
             return False
         self.silent = False  # The last command may have followed CLIENT REPLY SKIP.
+        if command.has_slices and self._may_need_slices(stored(self.prefix, words[1])):
+            return False
         if command.quick is not None:
             return self._run_now(command, command.quick, words)
         if command is MGET:
@@ -406,7 +413,7 @@ class Session(ScheduledClient):
         key, is_write = words[1], command.is_write
         if command.keys.count_at:
             # This is a script. If commands are pending, only the general path checks more keys than the first.
-            if len(words) < 4 or words[2] == b"0" or (self.pending and words[2] != b"1"):
+            if len(words) < 4 or words[2] == b"0" or (self.pending and words[2] != b"1") or self._removals:
                 return False
             key = words[3]
         dispatcher, reply = self._dispatcher, None
@@ -646,6 +653,8 @@ class Session(ScheduledClient):
         # Leaders put blocking commands in the order of their age, which may be before the other commands.
         if command.waits or (command.blocks and not self.is_admitted):
             return True
+        if self._removals and command.group == "scripting":
+            return True  # It may use keys that it has not declared.
         if not keys:
             follows_scripts = len(self.scripts) == len(self.pending) and self._dispatcher.is_led_without_keys(
                 command, words, self
@@ -671,10 +680,25 @@ class Session(ScheduledClient):
                 self.pending.append(result)
             else:
                 self._wait_for(command, result, dispatcher.users_of(command, words, keys))
+                if command.has_slices and result[0] is None and self._may_need_slices(keys[0]):
+                    self.hold_for_slices(keys[0], result)
             return False
         command.statistics.calls += 1
         if result is not None:
             self.reply(result)
+        return True
+
+    def _may_need_slices(self, key: bytes) -> bool:
+        return not (self.is_admitted or is_linearizable(key)) and self._dispatcher.shortcuts.may_need_slices(key)
+
+    def hold_for_slices(self, key: bytes, reply_slot: ReplySlot) -> bool:
+        """Let later commands wait for a pending removal. Returns False if it must not go on in slices (rule 6)."""
+        if any(each is reply_slot for each in self._removals):
+            return True
+        if self.is_admitted or is_linearizable(key) or not self.pending or self.pending[-1] is not reply_slot:
+            return False
+        self.busy[key] = ONE_COMMAND
+        self._removals.append(reply_slot)
         return True
 
     def _wait_for(self, command: Command, reply_slot: list[Any], users: dict[bytes, str]) -> None:
@@ -773,6 +797,7 @@ class Session(ScheduledClient):
                 self._barrier, self._blocked, self._transactions = False, None, None
             if self.busy:
                 self.busy.clear()
+                self._removals.clear()
         if self.backlog:
             self._schedule.resumable[self] = None
 

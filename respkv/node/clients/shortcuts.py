@@ -204,6 +204,17 @@ class Shortcuts:
             may_write = may_write or command.is_write or command.may_replicate
         return not may_write or all(self._takes_write(key) for key in keys)
 
+    def may_need_slices(self, key: bytes) -> bool:
+        """Return whether the removal of a range may be too large for one step. Only a replica can rule that out."""
+        coordinator, bytes_max = self._coordinator, self._context.limits.gathered_bytes_max
+        if not bytes_max:
+            return False
+        store = coordinator.store
+        if not (coordinator.table.routes[store.partition(key)].local_confirms and coordinator.is_ready(key)):
+            return True
+        # The leader's copy may be larger by the time that the command arrives.
+        return store.elements.is_divided(key) and store.elements.measured_size(key) > bytes_max // 2
+
     def _is_ordinary(self, key: bytes, mode: PortMode) -> bool:
         """Return False if a key needs a redirect or keeps siblings. Only the general path handles these cases."""
         coordinator = self._coordinator
