@@ -24,9 +24,12 @@ from respkv.leader.internal_names import LIST_END
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_signed
 from respkv.resp.writer import EMPTY_ARRAY, OK, ZERO, array, bulk, bulks, integer, null_array
+from respkv.storage.section_cache import SEARCH_S_PER_TURN
 from respkv.transport.steps import Steps
 
 _END: Final = "<LEFT | RIGHT>"
+_MATCH_BYTES: Final = 200
+"""The memory that one match of a search takes."""
 
 
 # --- the ends
@@ -356,14 +359,27 @@ def _find(
     matches_max: int,
     elements_max: int = 0,
 ) -> list[tuple[int, bytes]]:
-    """Return what `List.find` does. In a huge list, refuse a search that does not end near its beginning."""
-    size, reached = len(elements.cells), reach(db, elements.cells)
-    if min(elements_max or size, size) <= reached:
+    """Return what `List.find` does.
+
+    A search of a huge list may always look at as many elements as fit in memory. Beyond those, it is refused once the
+    searches of this turn have taken too long, or its matches do not fit.
+    """
+    if not is_huge(db, elements.cells):
         return elements.find(value, left=left, matches_max=matches_max, elements_max=elements_max)
-    found = elements.find(value, left=left, matches_max=matches_max, elements_max=reached) if matches_max else []
-    if not matches_max or len(found) < matches_max:
-        raise refusal(words)
-    return found
+    cache, reached = db.store.elements.cache, reach(db, elements.cells)
+    began = cache.clock()
+
+    def check(searched_count: int, matches_count: int) -> None:
+        if searched_count < reached:
+            return
+        is_late = cache.searched_s + cache.clock() - began > SEARCH_S_PER_TURN
+        if is_late or not db.fits(matches_count * _MATCH_BYTES, count=matches_count):
+            raise refusal(words)
+
+    try:
+        return elements.find(value, left=left, matches_max=matches_max, elements_max=elements_max, check=check)
+    finally:
+        cache.note_search(cache.clock() - began)
 
 
 @key_command(
@@ -371,7 +387,7 @@ def _find(
     flags="readonly",
     group="list",
     since="6.0.6",
-    instead="LPOS with a smaller MAXLEN, or LRANGE",
+    instead="LPOS with a smaller MAXLEN or COUNT, or LRANGE",
 )
 def lpos(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the index of matching elements in a list."""
@@ -428,13 +444,16 @@ def linsert(db: Keyspace, words: list[bytes]) -> bytes:
     access=WRITE,
     event="lrem",
     key_flags="RW delete",
-    instead="LREM with a count for elements near an end, or LRANGE and LSET",
+    instead="LREM with a smaller count or from the nearer end, or LRANGE and LSET",
 )
 def lrem(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes elements from a list. Deletes the list if the last element was removed."""
     count = parse_integer(words[2])
     elements = elements_of(db, words[1], LIST_KIND)
     found = _find(db, words, elements, words[3], left=count >= 0, matches_max=abs(count))
-    if is_huge(db, elements.cells):
+    if found and is_huge(db, elements.cells):
         check_size(db, words, len(found) * len(words[3]), count=len(found))
+        # Each removal may copy a section, unless the matches are close together.
+        if abs(found[-1][0] - found[0][0]) >= reach(db, elements.cells) and not db.limits.may_scatter(len(found)):
+            raise refusal(words)
     return remove(db, words[1], LIST_KIND, [place for _, place in found])

@@ -27,7 +27,7 @@ them, they take two to five times as much."""
 BATCH_ELEMENTS_MAX: Final = 10_000
 """A batch of this many elements passes nevertheless, if their packed sections fit in `maxmemory`."""
 SEARCHED_BYTES_MAX: Final = 256 << 20
-"""A search keeps nothing in memory, but stalls the node. It may read this much of a collection that does not fit."""
+"""The largest sorted set that a trim searches for increments of other leaders, if the set does not fit in memory."""
 TOO_LARGE: Final = "the command needs more of a collection at once than fits in maxmemory"
 IN_PARTS: Final = "HSCAN, SSCAN, ZSCAN, LRANGE, XRANGE, GETRANGE or BF.SCANDUMP to copy it in parts"
 TOO_LONG: Final = "string exceeds maximum allowed size (proto-max-bulk-len)"

@@ -30,6 +30,9 @@ READS_PER_TURN = 128
 BYTES_PER_READ: Final = 32 << 10
 """A row counts as one more read for every this many bytes."""
 READ_S_PER_TURN: Final = 0.01
+SEARCH_S_PER_TURN: Final = 3.0
+"""How long the searches of lists that do not fit in memory may stall the node in one turn. They share this time,
+because a transaction or a script can have any number of them."""
 ROOM_BYTES_MIN: Final = 1 << 20
 """Changed sections never shrink the cache below this size. Otherwise a command would reread the same units."""
 
@@ -46,7 +49,6 @@ class SectionCache(Account):
     """The stored units of all collections of a store."""
 
     __slots__ = (
-        "_clock",
         "_on_failure",
         "_read",
         "_read_s",
@@ -54,17 +56,19 @@ class SectionCache(Account):
         "_writing",
         "_written",
         "bytes_max",
+        "clock",
         "is_behind",
         "is_spent",
         "read_bytes_total",
         "reads_total",
+        "searched_s",
         "unloaded_total",
     )
 
     def __init__(self) -> None:
         super().__init__()
         self._read: ReadRow | None = None
-        self._clock: Callable[[], float] = _no_time
+        self.clock: Callable[[], float] = _no_time
         self._on_failure: Callable[[StorageError], None] = _go_on
         self._written: OrderedDict[Unit, None] = OrderedDict()
         """The units that may be unloaded, in the order in which the hand of the CLOCK algorithm meets them."""
@@ -73,6 +77,8 @@ class SectionCache(Account):
         """Above this size, a read unloads other units at once. So even a command that walks all sections fits."""
         self._reads_count = 0
         self._read_s = 0.0
+        self.searched_s = 0.0
+        """The time that this turn has spent on searching lists that do not fit in memory."""
         self.is_behind = False
         """Whether changed sections fill memory, because a freeze has yet to store them."""
         self.is_spent = False
@@ -84,7 +90,7 @@ class SectionCache(Account):
 
     def guard(self, *, clock: Callable[[], float], on_failure: Callable[[StorageError], None]) -> None:
         """Set the clock that limits the read time per turn, and the handler of failed reads, which must not return."""
-        self._clock, self._on_failure = clock, on_failure
+        self.clock, self._on_failure = clock, on_failure
 
     @property
     def is_connected(self) -> bool:
@@ -100,7 +106,7 @@ class SectionCache(Account):
             raise
 
     def read(self, unit: Unit) -> bytes:
-        began = self._clock()
+        began = self.clock()
         packed = self.row(UNITS_PARTITION, number_key(unit.row))
         if packed is None:
             error = DamageError(f"the tables lack row {unit.row} of a large collection")
@@ -109,10 +115,13 @@ class SectionCache(Account):
         self.reads_total += 1
         self.read_bytes_total += len(packed)
         self._reads_count += 1 + len(packed) // BYTES_PER_READ
-        self._read_s += self._clock() - began
+        self._read_s += self.clock() - began
         if self._reads_count >= READS_PER_TURN or self._read_s >= READ_S_PER_TURN:
             self.is_spent = True
         return packed
+
+    def note_search(self, seconds: float) -> None:
+        self.searched_s += seconds
 
     def end_turn(self, *, bytes_max: int, is_behind: bool) -> None:
         """Reset the read budget for the next turn, and set the size of the cache (0 means no limit).
@@ -120,6 +129,7 @@ class SectionCache(Account):
         With `is_behind` the budget counts as spent, so requests for large collections wait.
         """
         self.bytes_max, self._reads_count, self._read_s = bytes_max, 0, 0.0
+        self.searched_s = 0.0
         self.is_behind = self.is_spent = is_behind
 
     def keep(self, unit: Unit) -> None:

@@ -75,7 +75,7 @@ DEL L | UNLINK H | SET S a | SETEX Z 9 a | PSETEX G 9000 a | MSET X a | MSETEX 1
 """
 REFUSED = """
 LRANGE L 0 -1 | LPOP L 1900 | RPOP L 1900 | LMPOP 1 L LEFT COUNT 1900 | BLMPOP 0 1 L LEFT COUNT 1900 | LTRIM L 0 900
-LPOS L x | LPOS L e90 COUNT 0 | LINSERT L BEFORE x a | LREM L 0 e90 | LREM L 1 x | SORT L ALPHA | SORT_RO S ALPHA
+SORT L ALPHA | SORT_RO S ALPHA
 SORT Z | HGETALL H | HKEYS H | HVALS H | HRANDFIELD H 1900 | SMEMBERS S | SPOP S 1900 | SRANDMEMBER S -1900
 SUNION S {k}few | SINTER S S | SDIFF S {k}few | SUNIONSTORE {k}out S | SINTERSTORE {k}out S | SDIFFSTORE {k}out S
 SINTERCARD 1 S | ZRANGE Z 0 -1 | ZREVRANGE Z 0 -1 | ZRANGEBYSCORE Z -inf +inf | ZREVRANGEBYSCORE Z +inf -inf
@@ -96,6 +96,8 @@ GET B | MGET B | GETSET B a | GETDEL B | GETEX B | SET B a GET | APPEND B a | SE
 SUBSTR B 0 -1 | BITCOUNT B | BITPOS B 0 | BITOP NOT {k}out B | INCR B | DECR B | INCRBY B 1 | DECRBY B 1 | DIGEST B
 INCRBYFLOAT B 1 | DELEX B IFEQ a | DELIFEQ B a | LCS B B | PFADD B a | PFCOUNT B | PFMERGE {k}free B | DUMP B
 """
+SEARCHES = "LPOS L x | LPOS L e90 COUNT 0 | LINSERT L BEFORE x a | LREM L 0 e90 | LREM L 1 x"
+"""They read the whole list, and are refused only if that takes too long."""
 REFUSED_ACROSS = """
 RENAME L other | COPY H other | MOVE Z 1 | SINTER other S | SUNIONSTORE S other | BITOP OR other B | SORT Z BY w*
 """
@@ -135,6 +137,11 @@ class Cold:
         before = self.elements.cache.reads_total
         replies = [self.client(*words) for words in commands]
         return replies[-1], self.elements.cache.reads_total - before
+
+    def slow_down(self, *, read_s: float) -> None:
+        """Let each read of a row take this long for searches and scripts."""
+        cache = self.elements.cache
+        cache.clock = self.process.node.executor.host.scripts.clock = lambda: cache.reads_total * read_s
 
     def versions(self) -> list[object]:
         keys = [words[0] for words in commands_in("L|H|S|Z|E|G|X|F|B|{k}out|{k}free|other")]
@@ -298,7 +305,7 @@ def test_changed_sections_displace_stored_ones_within_a_command(monkeypatch: pyt
 
 
 def test_the_tables_have_every_command_on_collections() -> None:
-    tables = USUAL, USUAL_ON_BITMAPS, REPLACING, REFUSED, REFUSED_ON_BITMAPS, REFUSED_ACROSS
+    tables = USUAL, USUAL_ON_BITMAPS, REPLACING, REFUSED, REFUSED_ON_BITMAPS, REFUSED_ACROSS, SEARCHES
     tried, refused = (
         {find_with_subcommand([word.encode() for word in words]) for words in commands_in(*some)}
         for some in (tables, tables[3:])
@@ -432,6 +439,67 @@ def test_a_range_removal_that_leaves_little_reads_only_that(way: str) -> None:
     node.client("EXPIRE", "{k}G", 9000)
     assert node.run(["ZREMRANGEBYRANK", "{k}G", "0", "-1"])[0] == COUNT
     assert [node.client(*words) for words in commands_in("EXISTS G | ZADD G 1 a | TTL G")] == [0, 1, -1]
+
+
+@pytest.mark.parametrize("way", ["alone", "transaction", "script", "linearizable"])
+def test_a_search_goes_through_a_whole_list_and_caches_only_its_matches(way: str) -> None:
+    if way == "linearizable":
+        node = Cold(World(1, db1_consistency="linearizable"), "L", database=1)
+    else:
+        node = Cold(World(1), "L")
+    node.client("RPUSH", "{k}L", "e7", "", "e")
+    # A search of this slow disk takes longer than a script may.
+    node.slow_down(read_s=0.005)
+    for line, expected in [
+        ("LPOS L x", None),
+        ("LPOS L e1990", 1990),
+        ("LPOS L e1990 MAXLEN 1990", None),
+        ("LPOS L e1990 MAXLEN 1991", 1990),
+        ("LPOS L e7 COUNT 0", [7, COUNT]),
+        ("LPOS L e7 RANK -2", 7),
+        ("LPOS L e", COUNT + 2),
+        ("LINSERT L BEFORE x a", -1),
+        ("LINSERT L AFTER e1500 a", COUNT + 4),
+        ("LREM L 0 e7", 2),
+        ("LREM L -1 e1", 1),
+        ("LPOS L a", 1499),
+    ]:
+        reply, _ = node.run(*in_each_way(commands_in(line)[0], way))
+        assert reply == ([expected] if way == "transaction" else expected), line
+    assert node.run(["LPOS", "{k}L", ""])[0] == COUNT - 1
+    cached_bytes = node.elements.cache.used_bytes
+    node.run(["LRANGE", "{k}L", "100", "300"])
+    assert cached_bytes < 2 * node.elements.cache.used_bytes
+
+
+def test_a_script_goes_on_after_a_long_search() -> None:
+    node = Cold(World(1), "L")
+    node.slow_down(read_s=0.005)
+    script = "redis.call('LREM', KEYS[1], 1, 'e1999') return redis.call('LLEN', KEYS[1])"
+    assert node.run(["EVAL", script, "1", "{k}L"])[0] == COUNT - 1
+
+
+def test_the_searches_of_one_turn_are_refused_after_some_seconds() -> None:
+    node = Cold(World(1), "L")
+    versions = node.versions()
+    node.slow_down(read_s=0.005)
+    removals = [["LREM", "{k}L", "1", f"e{number}"] for number in range(1990, COUNT)]
+    assert TOO_LARGE in str(node.run(["MULTI"], *removals, ["EXEC"])[0])
+    node.slow_down(read_s=0.1)
+    assert wrong_refusals(node, commands_in(SEARCHES), "alone") == {}
+    assert node.versions() == versions
+    node.slow_down(read_s=1.0)
+    assert node.run(["LPOS", "{k}L", "e90"])[0] == 90
+
+
+def test_too_many_matches_are_refused() -> None:
+    node = Cold(World(1), "")
+    node.client("RPUSH", "{k}L", *"abbbbbbbbb" * 400)
+    node.process.node.executor.limits.gathered_bytes_max = 100_000
+    for words in commands_in("LPOS L b COUNT 0 | LREM L 0 b | LREM L 0 a"):
+        assert TOO_LARGE in str(node.client(*words))
+    assert node.client("LPOS", "{k}L", "a", "COUNT", 0) == list(range(0, 4000, 10))
+    assert [node.client(*words) for words in commands_in("LREM L 250 a | LREM L -900 b | LLEN L")] == [250, 900, 2850]
 
 
 def test_a_key_of_another_type_and_an_expired_one_are_not_refused() -> None:

@@ -23,7 +23,7 @@ from respkv.datatypes.elements.directory import Directory
 from respkv.datatypes.elements.packed_units import MISSING, PACKED_USES_MAX, UNKNOWN, cell_at, find_cell, with_cell
 from respkv.datatypes.elements.units import CONTAINER_BYTES, DIGESTS, LAST_STAMP, NO_PLACES, Unit
 from respkv.pulse import PULSE
-from respkv.versions.records import stamp_at
+from respkv.versions.records import VERSION_BYTES, stamp_at
 
 CELLS_MAX = 256
 """A section with more cells is split. All sections are joined when at most a quarter as many cells are left.
@@ -139,6 +139,19 @@ class Section(Unit):
         """Return the cells without keeping them open."""
         PULSE.step(self.count)
         return _decode(self.packed or self.read()) if self.cells is None else self.cells
+
+    def may_have_value(self, value: bytes) -> bool:
+        """Return False if no cell has this value. The section is not opened, and one that is on disk is not cached."""
+        if self.cells is not None:
+            return True
+        packed, size = self.pack(), VERSION_BYTES + len(value)
+        if value not in packed:
+            return False
+        PULSE.step(self.count)
+        for cell in _decode(packed).values():
+            if not isinstance(cell, bytes) or (len(cell) == size and cell.endswith(value)):
+                return True
+        return False
 
     def pack(self) -> bytes:
         PULSE.announce_bytes(self.packed_bytes)
@@ -474,6 +487,16 @@ class Cells(Directory):
             if (not high or b"" < end <= high) if left else low <= start:
                 return
             start, end = (high, end) if left else (start, low)
+
+    def from_end(self, *, left: bool) -> Iterator[Section]:
+        """Yield the sections of an ordered type from the left or from the right, without reading them."""
+        place = b""
+        while True:
+            low, high, unit = self.span_at(place, is_before=not left)
+            yield as_section(unit)
+            place = high if left else low
+            if not place:
+                return
 
     def rank(self, name: bytes) -> int:
         """Return how many names sort before `name`. Only for ordered types."""

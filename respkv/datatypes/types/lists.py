@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from respkv.datatypes.elements.cells import value_of
 from respkv.datatypes.elements.parts import OrderedPart, Part
+from respkv.pulse import PULSE
 from respkv.versions.records import ACTOR_AT, VERSION_BYTES, stamp_at
 
 _MIDDLE: Final = 1 << 63
@@ -78,14 +80,35 @@ class List(OrderedPart):
                 values.append(cell[VERSION_BYTES:] if isinstance(cell, bytes) else value_of(cell))
         return values
 
-    def find(self, value: bytes, *, left: bool, matches_max: int, elements_max: int = 0) -> list[tuple[int, bytes]]:
-        """Return (index, place) of the elements with this value, searching from one end. 0 means no limit."""
+    def find(
+        self,
+        value: bytes,
+        *,
+        left: bool,
+        matches_max: int,
+        elements_max: int = 0,
+        check: Callable[[int, int], None] | None = None,
+    ) -> list[tuple[int, bytes]]:
+        """Return (index, place) of the elements with this value, searching from one end. 0 means no limit.
+
+        `check` is for a list that does not fit in memory. Before each section, it gets the numbers of searched elements
+        and of matches, and may raise an error. Only the sections with a match are then opened and cached.
+        """
         last, size = len(self.cells) - 1, VERSION_BYTES + len(value)
         elements_max = elements_max or last + 1
         found: list[tuple[int, bytes]] = []
         number = 0
-        for names, cells in self.cells.walk(left=left):
-            for place in names:
+        for section in self.cells.from_end(left=left):
+            if number >= elements_max:
+                break
+            if check is not None:
+                check(number, len(found))
+                if not section.may_have_value(value):
+                    number += section.count
+                    continue
+            PULSE.step(section.count)
+            names, cells = section.order(), section.open()
+            for place in names if left else names[::-1]:
                 if number == elements_max:
                     return found
                 cell = cells[place]

@@ -64,6 +64,7 @@ from respkv.resp.budget import PART_BYTES
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_ARRAY_2, bulk
 from respkv.scripting.interpreter import NO_MEMORY, Caller, Script
+from respkv.storage.section_cache import SEARCH_S_PER_TURN
 from respkv.transport.bounds import bytes_in
 from respkv.transport.steps import Lead, Pause, Steps
 from respkv.versions.records import STRING
@@ -215,6 +216,7 @@ class ScriptRun(Caller):
         super().__init__(scripts.clock, scripts.seconds_for(declared))
         self._db = db
         self._scripts = scripts
+        self._cache = scripts.node.elements.cache
         self._is_read_only = is_read_only
         self._may_restart = scripts.may_restart and not scripts.has_restarted
         self._showable_bytes = SHOWN_BYTES_MAX if scripts.node.monitors or scripts.is_monitored else 0
@@ -378,10 +380,14 @@ class ScriptRun(Caller):
         db.set_resp(resp)
         if self._showable_bytes > 0:
             self._show(called)
+        searched_s = self._cache.searched_s
         try:
             reply = db.call(allowed.run, words, named)
         finally:
             db.end()
+            if searched_s < SEARCH_S_PER_TURN:
+                # Searches of huge lists have a time limit of their own, and such a list cannot move to a thread.
+                self.end += self._cache.searched_s - searched_s
         if allowed.is_write and self._undo is not None:
             self._is_midway = True
             if allowed.may_add and not self._scripts.allows_oom:
