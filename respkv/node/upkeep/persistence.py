@@ -237,6 +237,7 @@ class Persistence:
         if not elements.stored.is_paging:
             if 0 < maxmemory < 2 * elements.large_bytes:
                 self._want_pages()
+            elements.cache.end_turn(bytes_max=elements.cache.bytes_max, is_behind=False)
             return
         is_behind = False
         if store.frozen is not None and self._is_full_of_sections():
