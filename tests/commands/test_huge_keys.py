@@ -528,6 +528,12 @@ def test_a_long_script_does_not_copy_a_huge_key() -> None:
     assert node.client("LLEN", "{k}L") == COUNT
 
 
+def test_a_script_has_as_much_time_for_a_huge_key_that_it_has_not_declared() -> None:
+    node = Cold(with_slow_scripts(1), "L")
+    script = "redis.call('LPOP', '{k}L') for _ = 1, 300 do redis.call('PING') end return redis.call('LLEN', '{k}L')"
+    assert node.run(["EVAL", script, "1", "{k}few"])[0] == COUNT - 1
+
+
 def test_a_linearizable_database_refuses_nothing_on_a_bitmap() -> None:
     """Earlier releases kept it as a plain string, whatever its length."""
     node = Cold(World(1, db1_consistency="linearizable"), "B", database=1)

@@ -213,7 +213,10 @@ class ScriptRun(Caller):
     def __init__(self, db: Keyspace, declared: list[bytes], *, is_read_only: bool) -> None:
         """Raises CrossSlotError if the declared keys are in several partitions."""
         scripts, asked = scripts_in(db), db.asked
-        super().__init__(scripts.clock, scripts.seconds_for(declared))
+        seconds_max = scripts.seconds_for(declared)
+        super().__init__(scripts.clock, seconds_max)
+        self._spare_s = FIXED_S_MAX - seconds_max
+        """The further time that the script gets if it turns out to use keys that are too large for a thread."""
         self._db = db
         self._scripts = scripts
         self._cache = scripts.node.elements.cache
@@ -376,7 +379,7 @@ class ScriptRun(Caller):
             self._written_bytes += bytes_in(words)
             _check_written(self._written_bytes)
         if self.clock() > self.end:
-            raise ScriptEndedError(_TOO_LONG)
+            self._extend_or_end()
         db.set_resp(resp)
         if self._showable_bytes > 0:
             self._show(called)
@@ -479,8 +482,15 @@ class ScriptRun(Caller):
     def is_over(self) -> bool:
         """End the script once its time is up, with an error that it cannot catch."""
         if super().is_over():
-            raise ScriptEndedError(_TOO_LONG)
+            self._extend_or_end()
         return False
+
+    def _extend_or_end(self) -> None:
+        """End a script whose time is up, unless it has time to spare and could not go on in a thread."""
+        if self._spare_s and why_not_copied(self._db, self._ready):
+            self.end, self._spare_s = self.end + self._spare_s, 0.0
+        if self.clock() > self.end:
+            raise ScriptEndedError(_TOO_LONG)
 
 
 def scripts_of(request: Request) -> Scripts:
