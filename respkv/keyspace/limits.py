@@ -48,6 +48,8 @@ class Limits:
         """The length of a reply that no client could get, because it would be closed."""
         self.gathered_bytes_max = 0
         """How many packed bytes of collections one command may read or remove. 0 is no limit."""
+        self.few_elements_max = FEW_ELEMENTS_MAX
+        """How many elements may exceed that. Only the simulator changes it."""
         self.memory_bytes_max = 0
         """`maxmemory`: how large a collection could be in the releases that kept all of it in memory."""
 
@@ -63,7 +65,7 @@ class Limits:
         """Return whether one command may gather `count` elements that have `size` bytes together."""
         if size <= self.gathered_bytes_max or not self.gathered_bytes_max or count <= 1:
             return True
-        return count <= FEW_ELEMENTS_MAX and size <= FEW_ELEMENTS_BYTES
+        return count <= self.few_elements_max and size <= FEW_ELEMENTS_BYTES
 
     def may_scatter(self, count: int) -> bool:
         """Return whether one step may change `count` elements of keys that do not fit, each in another section."""

@@ -118,7 +118,7 @@ class Backups(Programs):
         if not all(node.cluster.ring.together_count for _, node in self.world.nodes()):
             return [0]
         others = (scenario.linearizable, scenario.emptied, scenario.flushed, scenario.searched, scenario.stocked)
-        return sorted(each for each in {*scenario.databases, *others} if each is not None)
+        return sorted(each for each in {*scenario.databases, *others, scenario.sliced} if each is not None)
 
     def _read_all(self, database: int) -> Iterator[tuple[Place, Value]]:
         (keys,) = self.read_at_rest(database, [[b"KEYS", b"*"]])

@@ -81,6 +81,20 @@ class Faults:
             kind = self._rng.choice(self._world.scenario.random_faults)
             getattr(self, kind.replace("-", "_"))()
 
+    def harm(self, process: Process | None) -> bool:
+        """Kill a process or cut it off, if the scenario has such faults. Returns whether that has happened."""
+        world, rng = self._world, self._rng
+        kinds = [kind for kind in world.scenario.random_faults if kind in {"kill", "cut", "isolate"}]
+        if self._is_over or not kinds or process is None or process not in self._living():
+            return False
+        if rng.choice(kinds) == "kill":
+            process.kill()
+            self._heal_after(rng.choice((0.05, 0.5, 2.0)), process.start)
+        else:
+            there = [(process.index, other.index) for other in world.processes if other is not process]
+            self._cut(there + [(other, one) for one, other in there], breaks=rng.random() < 0.8)
+        return True
+
     def _heal_after(self, seconds: float, healing: Callable[[], None]) -> None:
         def heal() -> None:
             if heal in self._healings:

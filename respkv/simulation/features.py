@@ -73,6 +73,9 @@ class Encounter(enum.StrEnum):
     PINNED_ROWS = "rows that wait for a reader"
     SPILL = "a sync whose differences go to the tables"
     LAGGING = "a copy that refuses deltas"
+    SLICES_WRITE = "a write between slices"
+    SLICES_ENDING = "a deletion, an expiry or a flush between slices"
+    SLICES_FAULT = "a fault of the leader between slices"
 
 
 Pair = tuple[Feature, Feature]

@@ -41,6 +41,7 @@ MIXED_KINDS: Final = (*(kind for kind in KINDS if kind != "collected"), "scores"
 """The kind `collected` is left out, because scripts would round its large numbers."""
 TOGETHER, CACHE, LINEARIZABLE, EMPTIED, FLUSHED = 1, 2, 3, 4, 5
 SEARCHED: Final = 6
+SLICED: Final = 8
 """The numbers of the databases."""
 HARMFUL: Final = frozenset((Feature.ABSENCE, Feature.COPIES, Feature.EDITS))
 """The features that count as faults."""
@@ -64,6 +65,7 @@ def draw_features(seed: int, *, forced: Collection[Feature] = ()) -> frozenset[F
 
 def draw_mixed(seed: int, *, forced: Collection[Feature] = (), without: Collection[Feature] = ()) -> Scenario:
     scenario = draw_without_stock(seed, forced=forced, without=without)
+    scenario = _with_slices(scenario, random.Random(f"mixed slices {seed}"))
     return mixed_with_shards(with_paging(_beyond_memory(scenario, random.Random(f"mixed memory {seed}"))))
 
 
@@ -233,6 +235,13 @@ def _survives_loss(scenario: Scenario) -> bool:
     copies = sum(min(factor, size) for size in Counter(scenario.regions or [""] * scenario.nodes).values())
     needs_majority = not scenario.features.isdisjoint((Feature.LINEARIZABLE, Feature.KIND_CHANGE, Feature.SHARDS))
     return copies >= 3 if needs_majority or scenario.regions else scenario.nodes >= 3
+
+
+def _with_slices(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Remove ranges in slices. The low limit that this needs refuses other commands too, as a lack of memory does."""
+    if {Feature.LARGE_COLLECTIONS, Feature.MAXMEMORY} <= scenario.features:
+        return replace(scenario, sliced=SLICED, slice_members=rng.randint(1, 3))
+    return scenario
 
 
 def _beyond_memory(scenario: Scenario, rng: random.Random) -> Scenario:

@@ -103,6 +103,10 @@ class Scenario:
     """A database that only the clients of JSON documents use, and sometimes flush."""
     searched: int | None = None
     """A database that only the clients of indexes use, and sometimes flush."""
+    sliced: int | None = None
+    """A database that only `range_removals` uses, and sometimes flushes."""
+    slice_members: int = 0
+    """If not 0, commands may gather only a few sections during the load, and a slice has this many members."""
     stocked: int | None = None
     """A database that is filled before the load, and only read then. Database 0 gets the same keys (see `stock`)."""
     cuts_link: bool = False
@@ -447,7 +451,7 @@ class Scenario:
         if self.regions:
             sizes = ",".join(f"{region}:{count}" for region, count in Counter(self.regions).items())
             features.append(f"regions={sizes} round-trip={self.round_trip_s * 1000:.0f}ms")
-        for name in ("spared", "leaving", "lost", "backups", "restores", "shards"):
+        for name in ("spared", "leaving", "lost", "backups", "restores", "shards", "slice_members"):
             features += [f"{name}={getattr(self, name)}"] if getattr(self, name) else []
         if self.replaced is not None:
             features.append(f"replaced=n{self.replaced}")

@@ -30,6 +30,7 @@ from respkv.simulation.operators import Operator
 from respkv.simulation.orderly_changes import OrderlyChanges
 from respkv.simulation.process import Process
 from respkv.simulation.programs import Programs
+from respkv.simulation.range_removals import RangeRemovals
 from respkv.simulation.region_promises import LOCAL_KINDS, Comparisons, check_local_service, note_spreading
 from respkv.simulation.replacements import Replacement
 from respkv.simulation.search_walks import Walks
@@ -85,7 +86,7 @@ class ShortRun:
             subscribers = Subscribers(world, self._fork())
             self._beside += [kind(world, self._fork()) for kind in (Ledgers, Absence, Operator, Edits, Observer)]
             self._beside += [subscribers, UniqueKeys(world, self._fork(), subscribers)]
-            self._beside += [Filters(world), Documents(world), TopKeys(world)]
+            self._beside += [Filters(world), Documents(world), TopKeys(world), RangeRemovals(world)]
         self._backups = backups
         self._beside.append(backups)
         world.network.on_wide_frame = self._on_wide_frame

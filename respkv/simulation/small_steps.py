@@ -9,6 +9,7 @@ from typing import Final
 
 from respkv.background import pace
 from respkv.backup import large_rows, range_merge
+from respkv.commands.sorted_sets import slices as range_slices
 from respkv.datatypes import comparison
 from respkv.datatypes.elements import directory, sections
 from respkv.repair.anti_entropy import collection_sync, spilled_runs
@@ -57,6 +58,8 @@ def drawn_sizes(scenario: Scenario) -> Iterator[None]:
     drawn = [each for each in SMALL if Feature.INDEXES in scenario.features and rng.random() < 0.5]
     drawn += SMALL_MOVES if scenario.stocked and rng.random() < 0.8 else ()
     drawn.append((sections, "CELLS_MAX", scenario.section_cells))
+    if scenario.slice_members:
+        drawn.append((range_slices, "MEMBERS_MAX", scenario.slice_members))
     if scenario.paging is not None:
         drawn += [(module, name, getattr(scenario.paging, field)) for module, name, field in PAGING]
         # So `REMOVALS_MIN` is the limit, whatever `maxmemory` is.
