@@ -3,6 +3,8 @@
 Pure.
 
 Rule 1: a step reads about a hundred records, or applies a few hundred changes to the trees. Then clients are served.
+It ends earlier if it has read many bytes: see `LoadQueue.pieces` for records, and `SectionCache.begin_step` for the
+sections of large collections.
 Rule 2: a leaf is corrected only if none of its keys changed while they were read. If all keys are in memory, they are
 read within one turn. Otherwise the leaf's hash is compared before and after the read.
 """
@@ -257,6 +259,14 @@ class LocalNode:
         self.load_queue.when_loaded(keys, lambda: result.set(action()))
         yield result
         return result.value
+
+    def steps_of(self, keys: list[bytes], keys_max: int) -> Iterator[tuple[int, int]]:
+        """Yield the start and the end of each step in `keys`. A step has up to `keys_max` keys, and loads one piece."""
+        start = 0
+        while start < len(keys):
+            end = start + len(self.load_queue.pieces(keys[start : start + keys_max])[0])
+            yield start, end
+            start = end
 
     def peek(self, keys: Sequence[bytes]) -> Generator[Step, Any, list[bytes]]:
         """Return the records of some keys without bringing them into memory. An open collection lacks its elements.

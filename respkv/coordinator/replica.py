@@ -340,12 +340,19 @@ class Replica:
         """Load the keys of records that move to this node, and take them. `then` is called once they are in the log."""
         body = _encode(pairs)
         self._statistics.copied_bytes_total += sum(map(len, pairs))
+        self._take_in_pieces(pairs, body, then=then)
 
-        def take() -> None:
-            self.take_repaired(pairs, body)
-            self._turn.when_logged(then)
+    def _take_in_pieces(self, pairs: list[bytes], body: bytes, *, then: Callable[[], None] | None) -> None:
+        """Load and merge records a few at a time, because a short message can replace many long values."""
 
-        self._load_queue.when_loaded(pairs[::2], take, len(body))
+        def take(start: int, end: int) -> None:
+            self.take_repaired(pairs[2 * start : 2 * end], body if 2 * (end - start) == len(pairs) else b"")
+
+        def finish() -> None:
+            if then is not None:
+                self._turn.when_logged(then)
+
+        self._load_queue.in_pieces(pairs[::2], take, then=finish, size=len(body))
 
     def rpc_handlers(self) -> list[RpcHandler]:
         return [KEEP_RECORDS.served_by(self._serve_keep)]
@@ -379,14 +386,9 @@ class Replica:
         if not self._load_queue.has_room_for(pairs[::2]):
             reason = reason or QUEUE_FULL
         if not reason:
-            self._load_queue.when_loaded(pairs[::2], lambda: self._merge_repair(peer, sequence, pairs, body), len(body))
+            self._take_in_pieces(pairs, body, then=partial(self.acknowledge, peer, sequence) if sequence else None)
         elif sequence:
             self.refuse(peer, sequence, reason)
-
-    def _merge_repair(self, peer: NodeId, sequence: int, pairs: list[bytes], body: bytes) -> None:
-        self.take_repaired(pairs, body)
-        if sequence:
-            self._turn.when_logged(lambda: self.acknowledge(peer, sequence))
 
     # --- Reads.
 

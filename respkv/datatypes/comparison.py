@@ -71,9 +71,18 @@ class Snapshot:
         self.gone = collection.removed_early()
         self.identity = collection.identity()
         self._parts = {kind: part.cells.share() for kind, part in collection.parts.items() if part.cells}
+        self._sizes = [(part.cells.count, part.cells.size_bytes) for part in collection.parts.values() if part.cells]
 
     def kinds(self) -> list[int]:
         return list(self._parts)
+
+    def cells_within(self, size: int) -> int:
+        """Return about how many cells have `size` bytes together, in the part with the longest ones. At least 1."""
+        counts = [size * count // max(part_bytes, 1) for count, part_bytes in self._sizes]
+        return max(min(counts, default=size), 1)
+
+    def packed_bytes(self) -> int:
+        return sum([part_bytes for _, part_bytes in self._sizes])
 
     def prepare(self) -> Iterator[None]:
         """Compute the missing digests of all sections, in small steps.
@@ -210,6 +219,10 @@ class Lack:
         writes.sort()
         return writes
 
+    @property
+    def removals_count(self) -> int:
+        return len(self._removals)
+
     def take_removals(self) -> list[Entry]:
         """Return the removals that were found since the last call. The caller passes them to `removal_deltas`."""
         removals, self._removals, self.removals_bytes = self._removals, [], 0
@@ -223,7 +236,7 @@ class Lack:
         # Use the earliest possible stamps, because listings of keys trust the copy with the latest stamp.
         stamp = max(stamp_at(self._reader.context.newest(), 0), stamp_at(expiry, 0))
         removals = self._without_one_of_each_type(removals)
-        while some := list(islice(removals, entries_max or ENTRIES_PER_DELTA)):
+        while some := list(islice(removals, min(entries_max or ENTRIES_PER_DELTA, ENTRIES_PER_DELTA))):
             context = CausalContext()
             context.intervals[actor] = [stamp, stamp + 1]
             stamp += 1
@@ -244,7 +257,12 @@ class Lack:
         found = merge(self._remembered, sorted(self.take_removals()), self.take_writes(), *runs)
         news = _news(self._writer.context, self._reader.context, last_found=self._last_found, writers=self._actors)
         if news.intervals:
-            yield from _deltas(found, news, expiry=self._writer.expiry, entries_max=entries_max or ENTRIES_PER_DELTA)
+            yield from _deltas(
+                found,
+                news,
+                expiry=self._writer.expiry,
+                entries_max=min(entries_max or ENTRIES_PER_DELTA, ENTRIES_PER_DELTA),
+            )
 
 
 class Comparison:

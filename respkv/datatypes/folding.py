@@ -25,7 +25,7 @@ is void (see `deadlines`).
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple
 
 from respkv.datatypes.collection import Collection
@@ -167,7 +167,7 @@ class FoldBasis(NamedTuple):
     """Each replica's causal context for the key."""
 
 
-def fold(collection: Collection, places: list[Place], basis: FoldBasis, *, after: int) -> Collection | None:
+def fold(collection: Collection, places: Iterable[Place], basis: FoldBasis, *, after: int) -> Collection | None:
     """Return the delta that folds some cells, or None if nothing can be folded. The collection is not changed.
 
     The caller guarantees that no other node has made a fold between the stamp `after` and `basis.stamp`.
@@ -234,19 +234,22 @@ def _is_spent(collection: Collection, name: bytes, cell: Cell, basis: FoldBasis)
     )
 
 
-def unused_receipts(collection: Collection) -> Iterator[dict[bytes, int]]:
+def unused_receipts(collection: Collection, ends_step: Callable[[], bool]) -> Iterator[dict[bytes, int]]:
     """Yield the names of the receipts that apply to no total, with their stamps, section by section.
 
-    The collection may change between two steps.
+    A step also ends once `ends_step` returns True. The collection may change between two steps.
     """
     place = b""
     while RECEIPTS in collection.parts:
         _, place, unit = collection.parts[RECEIPTS].cells.span_at(place)
-        yield {
-            name: stamp_at(max(versions_in(cell)), 0)
-            for name, cell in sections.as_section(unit).view().items()
-            if _is_unused(collection, name, cell)
-        }
+        unused: dict[bytes, int] = {}
+        for name, cell in list(sections.as_section(unit).view().items()):
+            if _is_unused(collection, name, cell):
+                unused[name] = stamp_at(max(versions_in(cell)), 0)
+            if collection.is_divided() and ends_step():
+                yield unused
+                unused = {}
+        yield unused
         if not place:
             return
 

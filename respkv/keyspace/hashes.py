@@ -57,7 +57,8 @@ def delete_expired_fields(db: KeyChanges, key: bytes, *, until_ms: int) -> bool:
         return False
     db.keep(partition, key)
     collection, version = db.store.open(partition, key), db.next_version(partition, record)
-    count = db.rules.delete_expired_fields(collection, version, record=record, until_ms=until_ms)
+    ends_step = db.store.elements.cache.begin_step()
+    count = db.rules.delete_expired_fields(collection, version, record=record, until_ms=until_ms, ends_step=ends_step)
     db.store.update(partition, key, collection)
     db.collections[key] = collection
     if count:

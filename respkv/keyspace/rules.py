@@ -13,6 +13,7 @@ Rule: Only `rules_for` chooses among them, for the leader and for copies of keys
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.types.fields import Fields
@@ -53,11 +54,13 @@ class Rules(ABC):
         """Return the time up to which expired fields may be deleted in the background."""
 
     @abstractmethod
-    def delete_expired_fields(self, collection: Collection, version: bytes, *, record: bytes, until_ms: int) -> int:
+    def delete_expired_fields(
+        self, collection: Collection, version: bytes, *, record: bytes, until_ms: int, ends_step: Callable[[], bool]
+    ) -> int:
         """Delete some of the fields that have expired by a time. Returns how many. `record` is that of the key."""
 
-    def _remove_fields(self, collection: Collection, until_ms: int) -> int:
-        count = Fields(collection, until_ms).remove_expired()
+    def _remove_fields(self, collection: Collection, until_ms: int, ends_step: Callable[[], bool]) -> int:
+        count = Fields(collection, until_ms).remove_expired(ends_step)
         self.resets.end_command(collection)
         return count
 
@@ -80,12 +83,14 @@ class OneLeader(Rules):
     def fields_until_ms(self, now_ms: int) -> int:
         return now_ms
 
-    def delete_expired_fields(self, collection: Collection, version: bytes, *, record: bytes, until_ms: int) -> int:
+    def delete_expired_fields(
+        self, collection: Collection, version: bytes, *, record: bytes, until_ms: int, ends_step: Callable[[], bool]
+    ) -> int:
         count = len(collection.part(HASH, version))
         if collection.is_divided() and has_only_expired_fields(record, until_ms):
             self.resets.clear(collection, version)
         else:
-            count = self._remove_fields(collection, until_ms)
+            count = self._remove_fields(collection, until_ms, ends_step)
         if not collection.kind() and collection.expire_at_ms() != FOREVER:
             collection.set_expiry(version, FOREVER)
         return count
@@ -115,11 +120,13 @@ class LeaderInEachRegion(Rules):
     def fields_until_ms(self, now_ms: int) -> int:
         return min(now_ms, self._endings.fields_until_ms())
 
-    def delete_expired_fields(self, collection: Collection, version: bytes, *, record: bytes, until_ms: int) -> int:
+    def delete_expired_fields(
+        self, collection: Collection, version: bytes, *, record: bytes, until_ms: int, ends_step: Callable[[], bool]
+    ) -> int:
         assert until_ms <= self._endings.fields_until_ms()  # Rule 3.
         # Rule 5. The expiry of the key stays, because another leader may have set it after recreating the key.
         collection.part(HASH, min(version, earliest_version(collection, fields_due_ms(record) << LOGIC_BITS, version)))
-        return self._remove_fields(collection, until_ms)
+        return self._remove_fields(collection, until_ms, ends_step)
 
 
 class Decided(OneLeader):

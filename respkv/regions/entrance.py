@@ -52,14 +52,21 @@ class _Entering:
         self._on_end = on_end
 
     def written(self) -> None:
-        self._batches_left -= 1
-        if not self._batches_left:
-            self._on_end("")
+        self.end_part("")
 
     def failed(self, error: ClientError) -> None:
-        if self._batches_left > 0:
-            self._batches_left = 0
-            self._on_end(str(error))
+        self.end_part(str(error))
+
+    def add_part(self) -> None:
+        """Wait for one more call of `end_part`, unless a part has failed."""
+        if self._batches_left:
+            self._batches_left += 1
+
+    def end_part(self, failure: str) -> None:
+        if self._batches_left:
+            self._batches_left = 0 if failure else self._batches_left - 1
+            if not self._batches_left:
+                self._on_end(failure)
 
 
 def _ignore(_: object) -> None:
@@ -108,16 +115,34 @@ class Entrance:
 
     def _receive(self, peer: NodeId, sequence: int, body: bytes, *, is_hinted: bool) -> None:
         pairs, load_queue = decode_pairs(body, wall_ms=self._turn.wall_ms), self._load_queue
+        answer = partial(self._answer, peer, sequence)
         if load_queue.is_unneeded():
-            self._enter(peer, sequence, pairs, is_hinted=is_hinted)
-        elif load_queue.has_room_for(pairs[::2]):
-            load_queue.when_loaded(
-                pairs[::2], lambda: self._enter(peer, sequence, pairs, is_hinted=is_hinted), len(body)
-            )
-        else:
+            self._enter(peer, sequence, pairs, answer, is_hinted=is_hinted)
+        elif not load_queue.has_room_for(pairs[::2]):
             self._replica.refuse(peer, sequence, QUEUE_FULL)
+        elif is_hinted:
+            self._enter_in_pieces(peer, sequence, pairs, size=len(body))
+        else:
+            load_queue.when_loaded(
+                pairs[::2], lambda: self._enter(peer, sequence, pairs, answer, is_hinted=False), len(body)
+            )
 
-    def _enter(self, peer: NodeId, sequence: int, pairs: list[bytes], *, is_hinted: bool) -> None:
+    def _enter_in_pieces(self, peer: NodeId, sequence: int, pairs: list[bytes], *, size: int) -> None:
+        """Enter hinted records a few at a time, because a short message can replace many long values.
+
+        The message is acknowledged only if all pieces are stored.
+        """
+        # Each piece adds a part. The first one stands for the pieces that are still to come.
+        entering = _Entering(1, partial(self._answer, peer, sequence))
+
+        def enter(start: int, end: int) -> None:
+            entering.add_part()
+            self._enter(peer, sequence, pairs[2 * start : 2 * end], entering.end_part, is_hinted=True)
+
+        self._load_queue.in_pieces(pairs[::2], enter, then=partial(entering.end_part, ""), size=size)
+
+    def _enter(self, peer: NodeId, sequence: int, pairs: list[bytes], on_end: OnStored, *, is_hinted: bool) -> None:
+        """Store the records of a message and call `on_end`, unless the message is refused or held back."""
         replica, keys, layout = self._replica, pairs[::2], self._store.layout
         partitions = [layout.partition(key) for key in keys]
         if reason := self._refusal(peer, pairs, partitions, is_hinted=is_hinted):
@@ -135,7 +160,7 @@ class Entrance:
             return
         if peer not in self._coordinator.table.near:
             self._tell_leaders(partitions, pairs)
-        self._write(partitions, pairs, partial(self._answer, peer, sequence))
+        self._write(partitions, pairs, on_end)
 
     def _hold_back(self, key: bytes, peer: NodeId, sequence: int, pairs: list[bytes], *, is_hinted: bool) -> None:
         """Hold a message back until a long script releases `key`. Records of keys that are not isolated enter now."""

@@ -22,7 +22,7 @@ from respkv.simulation.scenario import Scenario
 from respkv.simulation.schedule import Schedule
 from respkv.storage import copies
 from respkv.storage.copies import DirectoryIdentity
-from respkv.storage.freeze import META_PARTITION, PARTITIONS_MAX, UNITS_PARTITION, Row, has_records
+from respkv.storage.freeze import BATCH_BYTES, META_PARTITION, PARTITIONS_MAX, UNITS_PARTITION, Row, has_records
 from respkv.storage.newest_stamp import NEWEST_KEY, NewestStamp
 from respkv.storage.paged_rows import is_root, whole_record
 from respkv.storage.small_files import COPIED_NAME, COPY
@@ -339,10 +339,12 @@ class Disk:
         """Answer like `Tables.scan`."""
         order = sorted((xxh64_intdigest(key), key) for number, key in self._visible if number == partition)
         rows: list[tuple[bytes, bytes]] = []
+        size = 0
         for place, key in order[bisect_left(order, (first_hash, b"")) :]:
-            if len(rows) >= rows_max and xxh64_intdigest(rows[-1][0]) != place:
+            if (len(rows) >= rows_max or size >= BATCH_BYTES) and xxh64_intdigest(rows[-1][0]) != place:
                 return rows, place
             rows.append((key, self._visible[partition, key]))
+            size += len(key) + len(rows[-1][1])
         return rows, None
 
     def _scan(self, token: int, partition: int, first_hash: int, limit: int) -> None:

@@ -10,7 +10,7 @@ Rule 2: If the disk hangs, the queue fills up, and new requests of clients and p
 has already begun may still wait here.
 Rule 3: Loads begin in the order of their requests, and only while the expected size of their records fits into
 `WINDOW_BYTES`. A request that exceeds the window is loaded alone. So work that does not need all its keys at once
-splits them into chunks with `pieces`.
+splits them into chunks with `pieces` or `in_pieces`.
 Rule 4: While memory is *crowded* (far above its limit), only one window is loaded in each `CROWDED_INTERVAL_S`. Loads
 never stop altogether, because the waiting requests may be what keeps records in memory.
 Rule 5: Requests for large collections also wait while the section cache has used up its budget (`is_spent`). Each of
@@ -22,6 +22,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from respkv.storage import store_loading
@@ -205,6 +206,29 @@ class LoadQueue:
             size += key_bytes
         pieces.append(keys[start:])
         return pieces
+
+    def in_pieces(
+        self, keys: list[bytes], action: Callable[[int, int], object], *, then: Callable[[], object], size: int = 0
+    ) -> None:
+        """Run an action on each of the `pieces` of some keys once it is in memory, and `then` after all of them.
+
+        The action gets the start and the end of its piece in `keys`. All pieces enter the queue now, so later requests
+        on their keys run after them. `size` is as in `when_loaded`.
+        """
+        pieces = self.pieces(keys)
+        left = len(pieces)
+
+        def run(start: int, end: int) -> None:
+            nonlocal left
+            action(start, end)
+            left -= 1
+            if not left:
+                then()
+
+        first = 0
+        for piece in pieces:
+            self.when_loaded(piece, partial(run, first, first + len(piece)), size // len(pieces))
+            first += len(piece)
 
     def peek(self, keys: list[tuple[int, bytes]], receive: Callable[[Sequence[bytes | None]], object]) -> None:
         """Read the rows of (partition, key) pairs without bringing them into memory. No request waits behind this."""

@@ -9,6 +9,8 @@ Rule 3: A failed read ends the process at once, because the command that needed 
 Rule 4: Each turn has a budget for reads. Once it is spent, requests for large collections wait in `LoadQueue`, so that
 a slow disk delays neither other requests nor gossip. They also wait while too many changed sections are not yet on
 disk.
+Rule 5: A step of background work ends when that budget is spent (`begin_step`). A count of elements is no limit,
+because each may be in another section, and of any length.
 """
 
 from __future__ import annotations
@@ -29,6 +31,8 @@ READS_PER_TURN = 128
 """Not `Final`, so that the simulator can change it in compiled code too."""
 BYTES_PER_READ: Final = 32 << 10
 """A row counts as one more read for every this many bytes."""
+COPIED_BYTES_PER_READ: Final = 16 << 10
+"""A background step is also charged one read for every this many bytes of stored units that it changes."""
 READ_S_PER_TURN: Final = 0.01
 SEARCH_S_PER_TURN: Final = 3.0
 """How long the searches of lists that do not fit in memory may stall the node in one turn. They share this time,
@@ -49,6 +53,8 @@ class SectionCache(Account):
     """The stored units of all collections of a store."""
 
     __slots__ = (
+        "_copied_bytes",
+        "_has_step",
         "_on_failure",
         "_read",
         "_read_s",
@@ -79,6 +85,9 @@ class SectionCache(Account):
         self._read_s = 0.0
         self.searched_s = 0.0
         """The time that this turn has spent on searching lists that do not fit in memory."""
+        self._has_step = False
+        self._copied_bytes = 0
+        """Whether a background step has begun in this turn, and how much was copied since."""
         self.is_behind = False
         """Whether changed sections fill memory, because a freeze has yet to store them."""
         self.is_spent = False
@@ -116,12 +125,28 @@ class SectionCache(Account):
         self.read_bytes_total += len(packed)
         self._reads_count += 1 + len(packed) // BYTES_PER_READ
         self._read_s += self.clock() - began
-        if self._reads_count >= READS_PER_TURN or self._read_s >= READ_S_PER_TURN:
-            self.is_spent = True
+        self._check_budget()
         return packed
 
     def note_search(self, seconds: float) -> None:
         self.searched_s += seconds
+
+    def _check_budget(self) -> None:
+        count = self._reads_count + self._copied_bytes // COPIED_BYTES_PER_READ
+        if count >= READS_PER_TURN or self._read_s >= READ_S_PER_TURN:
+            self.is_spent = True
+
+    def begin_step(self) -> Callable[[], bool]:
+        """Begin a step of background work. Returns a function that tells whether the step has to end (rule 5).
+
+        For the rest of the turn, changed units are charged even if they were in memory. They cannot leave it before a
+        freeze, and the other replicas may have to read them.
+        """
+        self._has_step = True
+        return self._ends_step
+
+    def _ends_step(self) -> bool:
+        return self.is_spent
 
     def end_turn(self, *, bytes_max: int, is_behind: bool) -> None:
         """Reset the read budget for the next turn, and set the size of the cache (0 means no limit).
@@ -130,6 +155,7 @@ class SectionCache(Account):
         """
         self.bytes_max, self._reads_count, self._read_s = bytes_max, 0, 0.0
         self.searched_s = 0.0
+        self._has_step, self._copied_bytes = False, 0
         self.is_behind = self.is_spent = is_behind
 
     def keep(self, unit: Unit) -> None:
@@ -142,6 +168,9 @@ class SectionCache(Account):
 
     def note_copy(self, size: int) -> None:
         """Shrink the cache to make room for a changed unit, because one command can change thousands."""
+        if self._has_step:
+            self._copied_bytes += size
+            self._check_budget()
         if self.bytes_max > ROOM_BYTES_MIN:
             self.bytes_max = max(self.bytes_max - size, ROOM_BYTES_MIN)
             if self.used_bytes > self.bytes_max:

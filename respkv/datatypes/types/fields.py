@@ -33,6 +33,8 @@ REMOVED_MIN: Final = 500
 REMOVED_MAX: Final = 5000
 BACKLOG_SHARE: Final = 16
 """One step removes 1/BACKLOG_SHARE of the expired fields, within the two limits, to keep up with long pipelines."""
+LISTED_MAX: Final = 64
+"""A step lists this many fields at a time, because that reads the order of the deadlines."""
 
 
 class UnexpiredCells(Cells):
@@ -219,14 +221,28 @@ class Fields(Part):
         if deadlines is not None and name in deadlines.cells:
             deadlines.change(name, joined(deadlines.early_entries(name, self._parts.context), []))
 
-    def remove_expired(self) -> int:
-        """Remove a batch of expired fields and stale deadlines. Returns the number of expired fields removed."""
+    def remove_expired(self, ends_step: Callable[[], bool]) -> int:
+        """Remove a batch of expired fields and stale deadlines. Returns the number of expired fields removed.
+
+        In a large hash, the batch ends early once `ends_step` returns True. It always removes something.
+        """
         deadlines = changing_deadlines(self._parts)
-        count_max = min(max(deadlines.expired_count(self._now_ms) // BACKLOG_SHARE, REMOVED_MIN), REMOVED_MAX)
-        expired = deadlines.expired(self._now_ms, count_max)
-        for name in expired:
-            self.remove(name)
-        for name in deadlines.stale(self._now_ms, count_max - len(expired)):
-            self._keep_latest_value(name)
-            deadlines.remove(name)
-        return len(expired)
+        is_large = self._hash.is_divided() or deadlines.is_divided()
+        left = min(max(deadlines.expired_count(self._now_ms) // BACKLOG_SHARE, REMOVED_MIN), REMOVED_MAX)
+        expired_count = 0
+        while left > 0:
+            expired = deadlines.expired(self._now_ms, min(left, LISTED_MAX))
+            names = expired or deadlines.stale(self._now_ms, min(left, LISTED_MAX))
+            if not names:
+                break
+            left -= len(names)
+            for name in names:
+                if expired:
+                    self.remove(name)
+                    expired_count += 1
+                else:
+                    self._keep_latest_value(name)
+                    deadlines.remove(name)
+                if is_large and ends_step():
+                    return expired_count
+        return expired_count

@@ -228,7 +228,8 @@ class Eviction:
         by_home: dict[int, list[bytes]] = {}
         for key in victims:
             by_home.setdefault(self._store.layout.home(self._chosen[key][0]), []).append(key)
-        for keys in by_home.values():
+        pieces = self._operations.coordinator.load_queue.pieces
+        for keys in [piece for together in by_home.values() for piece in pieces(together)]:
             job = _Deletion(self._evict, keys, quota=quota, then=self._ended)
             self._under_way_count += len(keys)
             try:

@@ -365,6 +365,9 @@ class Expiry:
             # More may have expired, and need not wait for a retry.
             due_ms = first_due_ms(self._store.records(partition)[key])
             self._key_counts.postpone(partition, key, due_ms, now_ms=self._wall_ms())
+            if tick_of(due_ms) <= self._wall_ms() and self._store.elements.is_divided(key):
+                # A step on sections that are on disk removes only a few dozen fields.
+                self.due = min(self.due, self._turn.now + BACKLOG_INTERVAL_S)
 
     # --- keys that the timetable has left out
 

@@ -88,8 +88,10 @@ CELLS_COMPARED_PER_STEP: Final = 500
 HELD_BYTES_MAX = 4 << 20
 """Differences are spilled to disk once they take this much memory."""
 SCATTERED_ENTRIES_PER_DELTA: Final = 100
-"""The size of deltas in a sync that has spilled to disk. Each field or member is then in a different section, which may
-have to be read."""
+"""The size of deltas in a sync that has spilled to disk, or whose collection exceeds `SCATTERED_BYTES`. Each field or
+member is then in a different section, which may have to be read."""
+SCATTERED_BYTES = 2 << 20
+"""About how much of a collection one delta may make its receiver read."""
 TOO_LONG: Final = "it takes too long"
 REPLACED: Final = "the copy was replaced while it was compared"
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -209,7 +211,7 @@ def _sync(
                 return None
             if gives_way:
                 yield from local.when_loaded([key], partial(_give_way, local, key, other))
-            deltas = incoming.counted((yield from incoming.deltas(kinds)))
+            deltas = incoming.counted((yield from incoming.deltas(kinds, mine)))
             is_taken = yield from _take_deltas(local, key, deltas, other=other, compared=mine.context)
             incoming.end()
             if not is_taken:
@@ -218,7 +220,7 @@ def _sync(
                 return False
             if lets_take and (outgoing.is_incomplete or incoming.has_new_actor):
                 return None
-            deltas = yield from outgoing.deltas(kinds)
+            deltas = yield from outgoing.deltas(kinds, mine)
             first = list(islice(deltas, 2))
             if lets_take and (len(first) > 1 or mine.context.floor > other.context.floor):
                 return None
@@ -251,17 +253,14 @@ class _Pending:
         stack.callback(self._writes.release)
         stack.callback(self._removals.release)
         self.is_incomplete = False
+        self.has_new_actor = False
+        """Whether `deltas` gives the removals deltas of their own, under an actor that the other copy has not seen."""
 
     def note_compared(self, share: float) -> None:
         """Record which fraction of the collection has been compared."""
 
     def _is_full(self) -> bool:
         return self._lack.writes_bytes + self._lack.removals_bytes > HELD_BYTES_MAX
-
-    @property
-    def has_new_actor(self) -> bool:
-        """Whether the removals need deltas of their own, under a new actor that the other copy has not seen."""
-        return len(self._removals) > 0
 
     def make_room(self) -> Generator[Step, Any, None]:
         lack = self._lack
@@ -279,14 +278,22 @@ class _Pending:
         else:
             yield from self._removals.add(lack.take_removals())
 
-    def deltas(self, kinds: list[int]) -> Generator[Step, Any, Iterator[bytes]]:
-        if not self._writes and not self._removals:
-            return self._lack.deltas()
+    def deltas(self, kinds: list[int], mine: Snapshot) -> Generator[Step, Any, Iterator[bytes]]:
+        """Return the deltas. This node's copy, `mine`, tells how much their receiver has to read for each entry."""
+        lack = self._lack
+        is_large = self._local.store.elements.stored.is_paging and mine.packed_bytes() > SCATTERED_BYTES
+        if not self._writes and not self._removals and not is_large:
+            return lack.deltas()
         yield from self._writes.reduce()
-        entries_max = 0 if KINDS.ordered.issuperset(kinds) else SCATTERED_ENTRIES_PER_DELTA
+        entries_max = mine.cells_within(SCATTERED_BYTES)
+        if not KINDS.ordered.issuperset(kinds):
+            entries_max = min(entries_max, SCATTERED_ENTRIES_PER_DELTA)
+        # Otherwise the first delta would have all removals that are in memory.
+        held = lack.take_removals() if is_large and lack.removals_count > entries_max else []
+        self.has_new_actor = bool(held or self._removals)
         actor = xxh64_digest(_encode([self._local.cluster.actor, self._local.turn.next_sequence()]))
-        removals = self._lack.removal_deltas(chain(*self._removals.readers()), actor=actor, entries_max=entries_max)
-        return chain(removals, self._lack.deltas(self._writes.readers(), entries_max=entries_max))
+        removals = lack.removal_deltas(chain(*self._removals.readers(), held), actor=actor, entries_max=entries_max)
+        return chain(removals, lack.deltas(self._writes.readers(), entries_max=entries_max))
 
 
 class _Incoming(_Pending):

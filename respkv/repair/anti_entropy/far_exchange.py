@@ -108,8 +108,8 @@ class FarExchange(Exchange):
         local = self._local
         found, self._found = [each for each in self._found if each.mine], []
         pairs: list[bytes] = []
-        for start in range(0, len(found), OFFERS_PER_RPC):
-            some = found[start : start + OFFERS_PER_RPC]
+        for start, end in local.steps_of([each.key for each in found], OFFERS_PER_RPC):
+            some = found[start:end]
             pairs += yield from local.when_loaded([each.key for each in some], partial(self._records, some))
             if len(pairs) >= 2 * self._pace * OFFERS_PER_RPC or sum(map(len, pairs)) >= WORK_PIECE_BYTES:
                 yield from self._give(pairs)
@@ -197,9 +197,9 @@ class FarExchangeServer:
         local = self._local
         taken = 0
         failures: list[Result[str]] = []
-        for start in range(0, len(pairs), 2 * OFFERS_PER_RPC):
+        for start, end in local.steps_of(pairs[::2], OFFERS_PER_RPC):
             yield from local.background.step()
-            some = pairs[start : start + 2 * OFFERS_PER_RPC]
+            some = pairs[2 * start : 2 * end]
             failures.append(Result())
             count = yield from local.when_loaded(
                 some[::2], partial(self._merge, request.source, some, failures[-1].set)

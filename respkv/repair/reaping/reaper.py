@@ -490,16 +490,21 @@ class Reaper:
 
     def _reap(self, batch: _Batch) -> Steps:
         assert batch.living is not None  # Rule 2 of `tombstones`: all members have answered a look.
+        while batch.candidates and self._is_current(batch.members, batch.epoch):
+            if batch.disturbances != self._disturbances() and not (yield from self._find_agreement(batch)):
+                break
+            count = len(self._local.load_queue.pieces([each.key for each in batch.candidates])[0])
+            piece, batch.candidates = batch.candidates[:count], batch.candidates[count:]
+            yield from self._reap_piece(batch, piece)
+        return b""
+
+    def _reap_piece(self, batch: _Batch, candidates: list[Candidate]) -> Generator[Step, Any, None]:
         local = self._local
-        if not self._is_current(batch.members, batch.epoch):
-            return b""
-        if batch.disturbances != self._disturbances() and not (yield from self._find_agreement(batch)):
-            return b""
         # Skip the keys that this node has written since the look, even in this turn. Such a write may reach the others
         # after the request.
-        get, keys = local.store.get, [each.key for each in batch.candidates]
+        get, keys = local.store.get, [each.key for each in candidates]
         records = yield from local.when_loaded(keys, lambda: {key: get(key) for key in keys})
-        agreed = [each for each in batch.candidates if self._hash(each.key, records[each.key]) == each.hash]
+        agreed = [each for each in candidates if self._hash(each.key, records[each.key]) == each.hash]
         for each in agreed:
             if each.plan == SETTLE and is_collection(records[each.key]):
                 each.plan = RAISE_FLOOR
@@ -509,7 +514,6 @@ class Reaper:
             answers = yield REAP_RPC.to(batch.members, reap, timeout_s=ANSWER_S)
             if any(answer != OK for answer in answers.values()):
                 self._compare_far([each.key for each in agreed if each.plan != REAP])
-        return b""
 
     # --- the part of all members
 
@@ -526,17 +530,20 @@ class Reaper:
             return
 
         groups = sorted({self._group_of(each.key) for each in look.batch} - {NO_GROUP})
+        votes = bytearray(len(look.batch))
 
-        def answer() -> None:
+        def vote(start: int, end: int) -> None:
             proposals = [writes_in(self._local.acceptor.proposal(group)) for group in groups]
             named = {key for proposal in proposals for write in proposal for key in write[::2]}
             named |= self._local.coordinator.writes.entering_keys()
             is_late = self.is_relay_late()
-            votes = [not is_late and self._agrees(each, named) for each in look.batch]
+            votes[start:end] = bytes([not is_late and self._agrees(each, named) for each in look.batch[start:end]])
+
+        def answer() -> None:
             agreements = bytes(votes) + self._local.coordinator.actor
             self._local.turn.when_durable(lambda: request.answer(agreements))
 
-        self._local.load_queue.when_loaded([each.key for each in look.batch], answer)
+        self._local.load_queue.in_pieces([each.key for each in look.batch], vote, then=answer)
 
     def _agrees(self, candidate: Candidate, named: set[bytes]) -> bool:
         """Return whether this node agrees to reap a record.
@@ -563,13 +570,19 @@ class Reaper:
             request.answer(b"-ERR this node has another ring\r\n")
             return
 
-        def carry_out() -> None:
-            changed = self._changed_collections(reap) if self._local.table.has_regions else []
-            self._carry_out(reap)
+        changed: list[bytes] = []
+
+        def carry_out(start: int, end: int) -> None:
+            piece = Reap(reap.epoch, reap.below, reap.batch[start:end], reap.living)
+            if self._local.table.has_regions:
+                changed.extend(self._changed_collections(piece))
+            self._carry_out(piece)
+
+        def answer() -> None:
             self._compare_far(changed)
             request.answer(CHANGED if changed else OK)
 
-        self._local.load_queue.when_loaded([each.key for each in reap.batch], carry_out)
+        self._local.load_queue.in_pieces([each.key for each in reap.batch], carry_out, then=answer)
 
     def _changed_collections(self, reap: Reap) -> list[bytes]:
         records = [(each, self._local.store.get(each.key)) for each in reap.batch]

@@ -99,6 +99,10 @@ class Shortening:
         self._due = 0.0
         self._folding: frozenset[bytes] = frozenset()
         """The keys for which this node has asked the members, until their folds are written."""
+        self._postponed: dict[bytes, list[Place]] = {}
+        """The cells that the present step has left to the next one, because it has read enough."""
+        self._has_progress = False
+        """Whether the present step has handled a cell."""
         self._is_switching = False
         """Whether a fold of this pass waits for a switch of the format that can succeed."""
 
@@ -130,15 +134,8 @@ class Shortening:
                 for key, places in step.items()
                 if table.first_live[local.store.partition(key)] == local.me or (places and places[0][0] == RECEIPTS)
             }
-            assert not self._folding  # Rule 5: a second pass would release the keys of the first.
-            self._folding = frozenset(led)
-            try:
-                is_done = yield from self._shorten(led, table, folded)
-            finally:
-                self._folding = frozenset()
-            if not is_done:
+            if not (yield from self._shorten_all(led, table, folded)):
                 break
-            yield from local.background.step()
         if self._is_switching or local.table.ring is not table.ring:
             # A format switch makes a new ring. Queue the keys again, so that their folds do not depend on another
             # write.
@@ -146,6 +143,24 @@ class Shortening:
                 for place in [None, *places]:
                     self._fold_candidates.add(key, place)
         return b""
+
+    def _shorten_all(
+        self, places: dict[bytes, list[Place]], table: RouteTable, folded: dict[bytes, int]
+    ) -> Generator[Step, Any, bool]:
+        """Shorten some keys in as many steps as their reads need. Returns whether the cluster is still calm."""
+        local = self._local
+        while places:
+            piece = {key: places.pop(key) for key in local.load_queue.pieces(list(places))[0]}
+            assert not self._folding  # Rule 5: a second pass would release the keys of the first.
+            self._folding, self._postponed, self._has_progress = frozenset(piece), {}, False
+            try:
+                if not (yield from self._shorten(piece, table, folded)):
+                    return False
+            finally:
+                self._folding = frozenset()
+            places = self._postponed | places
+            yield from local.background.step()
+        return True
 
     def _ripe_stamp(self, age_ms: int) -> int:
         return max(self._local.coordinator.clock.last - (age_ms << LOGIC_BITS), 0)
@@ -158,7 +173,9 @@ class Shortening:
         work = 0
         for key in self._fold_candidates.take_with_receipts(ripe):
             collection = yield from local.when_loaded([key], partial(self._open_unless_reaped, key, ripe))
-            for unused in [{}] if collection is None else unused_receipts(collection):
+            for unused in (
+                [{}] if collection is None else unused_receipts(collection, store.elements.cache.begin_step())
+            ):
                 if unused:
                     self._fold_candidates.note_receipts(key, local.coordinator.clock.last)
                 if places := {(RECEIPTS, name) for name, stamp in unused.items() if stamp <= ripe}:
@@ -233,7 +250,9 @@ class Shortening:
             places = [place for place in places if totals_count(collection, place) > TOTALS_BEFORE_SWITCH_MAX]
         # The folds of a pass share an interval in the context, unless another node has made one between them.
         is_next = key in folded and collection.context.intervals.get(FOLDER, [0])[-1] == folded[key]
-        delta = fold(collection, places, basis, after=folded[key] if is_next else basis.stamp - 1)
+        delta = fold(
+            collection, self._within_step(key, places), basis, after=folded[key] if is_next else basis.stamp - 1
+        )
         if delta is None:
             return b""
         if not upgrades.want(formats.FOLDS):
@@ -246,6 +265,17 @@ class Shortening:
                     # The new sum lists the totals that it has replaced. The next pass drops that list.
                     self._fold_candidates.add(key, (kind, name))
         return delta.pack()
+
+    def _within_step(self, key: bytes, places: list[Place]) -> Iterator[Place]:
+        """Yield the cells of a key until the step has to end, and postpone the others. The step's first cell passes."""
+        elements = self._local.store.elements
+        ends_step = elements.cache.begin_step()
+        for index, place in enumerate(places):
+            if self._has_progress and ends_step() and elements.is_divided(key):
+                self._postponed[key] = places[index:]
+                return
+            self._has_progress = True
+            yield place
 
     def _raise_floors(self, keys: list[bytes], stamp: int) -> None:
         local, store = self._local, self._local.store
@@ -266,24 +296,28 @@ class Shortening:
 
     def _serve_look(self, request: RpcRequest, keys: list[bytes]) -> None:
         local = self._local
+        contexts: list[bytes | None] = [None] * len(keys)
+
+        def look(start: int, end: int) -> None:
+            taken = frozenset() if request.source == local.me else self._folding
+            contexts[start:end] = [
+                None if key in taken or local.hints.is_held(key) else _context_only(local.store.get(key))
+                for key in keys[start:end]
+            ]
 
         def answer() -> None:
-            taken = frozenset() if request.source == local.me else self._folding
-            contexts = [
-                None if key in taken or local.hints.is_held(key) else _context_only(local.store.get(key))
-                for key in keys
-            ]
             request.answer(LOOK.encode_answer(LookAnswer(local.coordinator.actor, contexts)))
 
         if local.replica.rebuilding:
             request.answer(b"-ERR this node lacks data\r\n")
         else:
-            local.load_queue.when_loaded(keys, answer)
+            local.load_queue.in_pieces(keys, look, then=answer)
 
     def _serve_floor(self, request: RpcRequest, floors: list[Floor]) -> None:
         local = self._local
         check_records([seen for _, seen, _ in floors], wall_ms=local.turn.wall_ms)
-        local.load_queue.when_loaded([key for key, _, _ in floors], partial(self._take_floors, floors))
+        keys = [key for key, _, _ in floors]
+        local.load_queue.in_pieces(keys, lambda start, end: self._take_floors(floors[start:end]), then=lambda: None)
         request.answer(OK)
 
     def _take_floors(self, floors: list[Floor]) -> None:

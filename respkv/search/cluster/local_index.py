@@ -195,6 +195,8 @@ class LocalIndex:
             self._effort.spend(cost_us)
             left_us -= cost_us
             count -= 1
+            if self._store.elements.cache.is_spent and self._store.elements.is_divided(key):
+                break
 
     def _read(self, partition: int, key: bytes) -> int:
         """Bring the row of a key up to date. Returns about how many bytes were read."""

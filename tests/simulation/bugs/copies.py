@@ -7,7 +7,7 @@ from typing import Any
 from respkv.cluster import rejoining
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
-from respkv.coordinator.replica import Replica
+from respkv.coordinator.replica import Replica, decode_pairs
 from respkv.node.membership import addresses, positions
 from respkv.node.membership.topology import Topology
 from respkv.repair.hints.handoff import Handoff
@@ -72,6 +72,14 @@ def tie_broken_by_place() -> list[Patch]:
 @bug("repair assigns")
 def repair_assigns() -> list[Patch]:
     """Read repair and hints overwrite the local record instead of merging with it."""
+    usual = Replica.repair
+
+    def repair(self: Replica, peer: str, sequence: int, body: bytes) -> None:
+        pairs = decode_pairs(body, wall_ms=self._turn.wall_ms)
+        if self.refusal(peer, pairs[::2]):
+            usual(self, peer, sequence, body)
+        else:
+            self._load_queue.when_loaded(pairs[::2], lambda: assign(self, peer, sequence, pairs, body))
 
     def assign(self: Replica, *arguments: Any) -> None:
         peer, sequence, pairs, body = arguments
@@ -84,7 +92,7 @@ def repair_assigns() -> list[Patch]:
         if sequence:
             self._acknowledge(peer, sequence, pairs, [])
 
-    return [(Replica, "_merge_repair", assign)]
+    return [(Replica, "repair", repair)]
 
 
 @bug("expiry from arrival")
