@@ -59,7 +59,7 @@ _HOT_BY_PACKAGE: Final = {
     "coordinator": "routes route_table tallies batches request_stats rpc comparisons confirmations deadlines "
     "fallbacks replica reads writes operations read_repairs coordinator relay",
     "consensus": "ballots proposer acceptor rounds leaders",
-    "background": "rows",
+    "background": "rows loop_share",
     "repair.hints": "checkpoints handoff",
     "repair.rebuilding": "rebuild",
     "repair.reaping": "calm tombstones reaper",

@@ -1,8 +1,8 @@
 """Run background work in small steps, as fast as possible without slowing down clients. Pure.
 
 A step takes about half a millisecond and runs in a turn in which nothing arrived. While any node has clients, each step
-is followed by a pause of four times its length, but at most 5 ms. A node that is never idle still runs a step every 10
-ms.
+is followed by a pause of four times its length, but at most 5 ms. A node that is never idle gives the steps a fixed
+share of its time, without these pauses (see `loop_share`).
 After each piece of work, the task pauses long enough to keep to the rate that all nodes share.
 
 `Foreground` finds out whether clients wait longer than usual, and `Pace` is a rate that follows from it. A beat is
@@ -195,8 +195,13 @@ class Background:
         self.has_worked = True
         yield Rest(began)
         now = self._turn.now
-        if self.pace().is_sparing and now - began < REST_PATIENCE_S:
+        if self.pace().is_sparing and now - began < REST_PATIENCE_S and not self._turn.is_background:
             yield Rest(now + min(PAUSE_RATIO * (now - began), PAUSE_S_MAX))
+
+    def rest_for(self, seconds: float) -> Generator[Rest, None, None]:
+        """Pause after a step of work that chooses its own pace."""
+        self.has_worked = True
+        yield Rest(self._turn.now + seconds)
 
     def rest(self, size: int, *, since: float, is_prompt: bool = True, sharers: int = 1) -> Generator[Rest, None, None]:
         """Pause after a piece of work, as `pause_s` says."""

@@ -307,6 +307,27 @@ class Operations:
         if self._resting:
             self._end_rest(now if is_idle else now - REST_PATIENCE_S)
 
+    def has_due_steps(self, now: float) -> bool:
+        """Return whether a `Rest` or a `Pause` is over, or the condition of an `Until` is true."""
+        return any(until <= now for _, until in self._resting) or any(
+            until <= now if condition is _never else condition() for _, condition, until in self._conditions
+        )
+
+    def resume_due_steps(self) -> None:
+        """Resume what `has_due_steps` finds, but only one rest. Nothing times out, because answers may be unread."""
+        now = self.coordinator.turn.now
+        waiting, self._conditions = self._conditions, []
+        for entry in waiting:
+            gathering, condition, until = entry
+            if not gathering.left:
+                continue
+            true = condition()
+            if true or (condition is _never and until <= now):
+                gathering.finish(true)
+            else:
+                self._conditions.append(entry)
+        self._end_rest(now)
+
     def _end_rest(self, by: float) -> None:
         """Resume the first operation that was to rest until then.
 

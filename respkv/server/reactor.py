@@ -6,6 +6,7 @@ system call and a log write are needed once per turn, and not once per request.
 Rule 1: The log is written before any frame or reply of its turn is sent.
 Rule 2: The node decides. The classes of the sockets only limit how much is read and buffered.
 Rule 3: While long work holds up the turns, peers are told that this node is alive (see `heartbeats`).
+Rule 4: Sockets are left unread only for the time that is owed to background work (see `background.loop_share`).
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from typing import Final
 import trio
 
 from respkv import formats
+from respkv.background.loop_share import LoopShare
 from respkv.node import turns
 from respkv.pulse import PULSE
 from respkv.server.clients import Clients
@@ -76,7 +78,8 @@ class Reactor:
         """Serve until the node stops and `exit_code` is set."""
         sockets, poll = self.sockets, self.sockets.epoll.poll
         collect_at = self._collector.due
-        self._turn(_monotonic())
+        share, survey, ended = LoopShare(), sockets.node.table_survey, _monotonic()
+        self._turn(ended)
         while self.exit_code is None:
             events = poll(0, EVENTS_PER_TURN_MAX)
             now = _monotonic()
@@ -101,11 +104,33 @@ class Reactor:
                         await trio.lowlevel.wait_readable(sockets.epoll.fileno())
                     events = poll(0, EVENTS_PER_TURN_MAX)
                     ready_since = self._shared_at = self._polled_at = _monotonic()
+            began = max(ended, ready_since)
+            if sockets.node.rows.scanned:
+                # Scanned rows get a turn of their own, so that their time is not taken for that of clients.
+                if events and sockets.arrivals:
+                    self._turn(ready_since, is_background=True)
+                began = _monotonic()
             sockets.serve(events)
-            self._turn(ready_since)
+            has_served = self._turn(ready_since)
+            ended = _monotonic()
+            owed_s = share.take(ended, clients_s=ended - began if has_served else 0.0, is_surveying=survey.is_under_way)
+            if owed_s > 0:
+                await self._run_background(until=ended + owed_s)
+                ended = _monotonic()
             if ready_since >= collect_at:
                 self._collector.tick(ready_since)
                 collect_at = self._collector.due
+
+    async def _run_background(self, *, until: float) -> None:
+        """Run background turns, and the scans that they wait for, until some time or until nothing is due."""
+        sockets, node = self.sockets, self.sockets.node
+        while self.exit_code is None and (now := _monotonic()) < until:
+            if sockets.arrivals or node.has_background_work(now):
+                self._turn(now, is_background=True, is_owed=True)
+            elif not node.rows.scanned:
+                return
+            if node.rows.scanned:
+                await trio.lowlevel.checkpoint()
 
     def is_in_node(self) -> bool:
         return self._is_in_node
@@ -117,7 +142,8 @@ class Reactor:
             for link in list(self.peers.links.values()):
                 link.send_control(BUSY)
 
-    def _turn(self, ready_since: float) -> None:
+    def _turn(self, ready_since: float, *, is_background: bool = False, is_owed: bool = False) -> bool:
+        """Run a turn, and return whether it has served clients, those of other nodes included."""
         arrivals = self.sockets.take()
         node = self.sockets.node
         started = _monotonic()
@@ -125,7 +151,10 @@ class Reactor:
             self._measure_at = started + MEASURE_INTERVAL_S
             self.heartbeats.begin_turn(started)
         self._is_in_node = True
-        departures = node.turn(started, _time_ns() // 1_000_000, arrivals, late_s=started - ready_since)
+        if is_background:
+            departures = node.background_turn(started, _time_ns() // 1_000_000, arrivals, is_owed=is_owed)
+        else:
+            departures = node.turn(started, _time_ns() // 1_000_000, arrivals, late_s=started - ready_since)
         self._is_in_node = False
         self.disk.obey(departures)
         links = self.peers.links
@@ -153,6 +182,7 @@ class Reactor:
             self._is_stopping = True
             self._on_stopping()
         self.clients.throttle()
+        return bool(departures.replies or departures.log or departures.frames or departures.loads)
 
     async def _work(self, work: Callable[[], None], done: Callable[[], object]) -> None:
         await trio.to_thread.run_sync(work, abandon_on_cancel=True)

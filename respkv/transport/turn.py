@@ -26,6 +26,7 @@ class Turn:
         "frame_bytes_max",
         "held",
         "hides_user_data",
+        "is_background",
         "late_s",
         "log",
         "long_bytes_max",
@@ -46,6 +47,8 @@ class Turn:
         self.now = 0.0
         self.late_s = 0.0
         """How long arrived data may have waited for this turn."""
+        self.is_background = False
+        """Whether this turn belongs to the guaranteed share of background work (see `background.loop_share`)."""
         self.wall_ms = 0
         self.number = 0
         self.log: list[tuple[int, bytes]] = []

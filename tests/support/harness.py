@@ -89,10 +89,11 @@ class Process:
         )
         self.node = Node(start)
 
-    def turn(self) -> None:
+    def turn(self, *, is_background: bool = False) -> None:
         """Run one turn, and carry out what the node asks for."""
         arrivals, self.arrivals = self.arrivals, []
-        out = self.node.turn(self.world.now, self.world.wall_ms + self.skew_ms, arrivals)
+        run = self.node.background_turn if is_background else self.node.turn
+        out = run(self.world.now, self.world.wall_ms + self.skew_ms, arrivals)
         self.wake_at = self.node.wake_at()
         self.events += out.events
         for peer, frame in out.frames + out.control:
@@ -257,8 +258,8 @@ class World:
         if process.is_alive:
             process.turn()
 
-    def step(self) -> bool:
-        """Run a turn of every node that has something to do now. Returns whether there was one."""
+    def step(self, *, busy: Process | None = None) -> bool:
+        """Run a turn of every node that has something to do now, except `busy`. Returns whether there was one."""
         while self._mail and self._mail[0][0] <= self.now:
             _, _, process, arrival = heapq.heappop(self._mail)
             if arrival[0] == turns.THREAD_ENDED:
@@ -267,7 +268,7 @@ class World:
         ready = [
             process
             for process in self.processes
-            if process.is_alive and (process.arrivals or process.wake_at <= self.now)
+            if process.is_alive and process is not busy and (process.arrivals or process.wake_at <= self.now)
         ]
         for process in ready:
             process.turn()

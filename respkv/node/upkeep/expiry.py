@@ -211,7 +211,8 @@ class Expiry:
         if self._first_ms() > wall_ms:
             arrears.clear()
         else:
-            self.due = self._turn.now + (0.0 if arrears.owed and (keys or cold) else BACKLOG_INTERVAL_S)
+            may_hurry = arrears.owed > 0 or self._turn.is_background
+            self.due = self._turn.now + (0.0 if may_hurry and (keys or cold) else BACKLOG_INTERVAL_S)
 
     def _loaded(self, keys: list[bytes]) -> None:
         self._loading_count -= len(keys)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tools import programs
 from tools.benchmarks.rows import Figures, Row, Table, print_tables
-from tools.benchmarks.size import backlog, cold_collections, fresh_nodes, jobs, one_node, scenes
+from tools.benchmarks.size import backlog, cold_collections, fresh_nodes, jobs, one_node, scenes, survey
 from tools.benchmarks.size.growth import HEADS
 from tools.benchmarks.size.processes import Setup
 
@@ -24,7 +24,7 @@ SMALLER_ROWS: dict[str, Callable[[Setup, Path], Figures]] = {
     "move": fresh_nodes.moving,
 }
 """A key costs much more in these rows, so they have a twentieth of the keys and of the memory."""
-ROWS = (*one_node.ROWS, *SMALLER_ROWS, *cold_collections.ROWS)
+ROWS = (*one_node.ROWS, *SMALLER_ROWS, *cold_collections.ROWS, "survey")
 
 
 def _at_least(minimum: int, text: str) -> int:
@@ -66,7 +66,11 @@ def run(arguments: argparse.Namespace) -> bool:
     if arguments.size is not None:
         if kvrocks is None:
             print(f"The column of Kvrocks stays empty. {programs.advice(['kvrocks'])}")
-        tables.append(size_table(setup, arguments.size or ROWS))
+        names = arguments.size or ROWS
+        if set(names) != {"survey"}:
+            tables.append(size_table(setup, names))
+        if "survey" in names:
+            tables.append(Table({"survey": partial(survey.play, setup)}, row_s_max=ROW_S_MAX))
     if arguments.moves is not None:
         play = partial(scenes.play_all, setup, arguments.moves or scenes.ROWS, usual_s=scenes.USUAL_S * arguments.scale)
         tables.append(Table({"moves": play}, row_s_max=ROW_S_MAX))

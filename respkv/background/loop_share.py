@@ -1,0 +1,46 @@
+"""Guarantees background work a share of the event loop on a node that its clients saturate. Pure.
+
+Background work normally runs in idle turns. A saturated node has none, and a turn full of pipelines can take a hundred
+times as long as a step. So time that goes to clients makes the loop *owe* time to background work, and all other time
+pays that off. The debt only grows while clients leave little time free. The server then stops reading its sockets
+for the time that is owed, and runs `Node.background_turn` for as long as any work is due.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+USUAL_SHARE: Final = 0.1
+SURVEY_SHARE: Final = 0.6
+"""While the node surveys its tables. It is not ready before that ends, and writes add rows that it has to read."""
+PAYOFF: Final = 3
+"""Other time counts this many times. So even during a survey, clients can use two thirds of the loop without a debt."""
+CLIENTS_S_MIN: Final = 0.01
+"""Clients can have the whole loop for this long, so that a burst of requests is not interrupted."""
+OWED_S_MAX: Final = 0.2
+"""No request or heartbeat waits longer for background turns."""
+STALL_S: Final = 1.0
+"""After a turn that took this long, peers and clients have waited too long already, so nothing is owed."""
+
+
+class LoopShare:
+    """The time that the event loop owes to background work."""
+
+    def __init__(self) -> None:
+        self._owed_s = 0.0
+        self._noted_at = 0.0
+
+    def take(self, now: float, *, clients_s: float, is_surveying: bool) -> float:
+        """Note that `clients_s` of the time since the last call went to clients, and return the time that is due now.
+
+        The caller gives that time to background work. What is not needed expires.
+        """
+        share = SURVEY_SHARE if is_surveying else USUAL_SHARE
+        ratio = share / (1 - share)
+        other_s, self._noted_at = max(now - self._noted_at - clients_s, 0.0), now
+        owed_s = max(self._owed_s - PAYOFF * other_s, 0.0) + ratio * clients_s
+        if owed_s < ratio * CLIENTS_S_MIN:
+            self._owed_s = owed_s
+            return 0.0
+        self._owed_s = 0.0
+        return min(owed_s, OWED_S_MAX) if clients_s < STALL_S else 0.0
