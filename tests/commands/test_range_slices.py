@@ -74,6 +74,13 @@ def test_a_pipeline_sees_the_whole_removal(count: int, place: str, removal: str)
     assert b"m100" not in replies
 
 
+@pytest.mark.parametrize("directive", ["shard_port", "standalone_port"])
+def test_the_other_ports_have_slices(directive: str) -> None:
+    client = filled(**{directive: "7301"}).connect(port=7301)
+    assert client.ask(REMOVAL, "ZCARD {k}z") == b":300\r\n:300\r\n"
+    assert client.process.node.context.clients[client.client_id].mode.kind
+
+
 def test_each_slice_takes_a_turn_and_few_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slices, "BYTES_MAX", 100)
     world = filled(1)
