@@ -240,6 +240,12 @@ class Background:
         if until > now:
             yield Pause(until)
 
+    def rest_while_spare(self, size: int, *, since: float) -> Generator[Pause, None, None]:
+        """Pause after a step of a move on a node that no request waits for. Only `handoff-rate-max` limits it."""
+        self.has_worked = True
+        self._limited_at = max(self._limited_at, since) + size / self._settings.handoff_rate_max
+        yield Pause(max(self._limited_at, self._turn.now))
+
     def pause_s(self, size: int, since: float, *, is_prompt: bool = True, sharers: int = 1) -> float:
         """Return how long to pause after a piece of `size` bytes that began at `since` (monotonic seconds).
 

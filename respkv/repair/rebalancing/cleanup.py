@@ -81,6 +81,8 @@ class Cleanup:
         """The partitions that the current run has to clear."""
         self.size = CleanupSize(turn=local.turn)
         self._publish_at = 0.0
+        self._reading_s = 0.0
+        """How long it took to read the rows that were not deleted yet."""
         self._frozen_total = 0
         """How many rows had been deleted straight from the tables at the last request for a freeze."""
 
@@ -207,7 +209,9 @@ class Cleanup:
             while next_hash is not None:
                 count = FAR_ROWS if is_far else local.background.move_rows()
                 limit = ROWS_PER_READ if local.store.residency.resident else max(count - len(rows), 1)
+                began = local.turn.now
                 found, next_hash = yield from local.rows.fetch(partition, next_hash, limit)
+                self._reading_s += local.turn.now - began
                 rows += found
                 if local.replica.holds[partition]:
                     return False
@@ -221,12 +225,14 @@ class Cleanup:
         """Hand over and delete a batch of rows, and then pause so that clients are served."""
         local = self._local
         yield from local.wait_for_room()
-        began = local.turn.now
+        began = answered_at = local.turn.now
+        reading_s, self._reading_s = self._reading_s, 0.0
         rows = [row for row in rows if not local.hints.is_held(row[0])]
         if rows:
             given = rows if holder is None else (yield from self._hand_over(holder, rows))
             if given is None:
                 return False
+            answered_at = local.turn.now
             left = self._delete_in_tables(given)
             yield from local.when_loaded([key for key, _ in left], lambda: self._delete(left))
         if local.turn.now >= self._publish_at:
@@ -235,7 +241,8 @@ class Cleanup:
             yield from local.background.rest(len(rows) * ROW_COST_BYTES, since=began)
         else:
             size = len(rows) * (DROP_COST_BYTES if local.background.pace().is_sparing else ROW_COST_BYTES)
-            yield from local.background.rest_in_move(size, since=began)
+            # Reading and deleting are work. Clients are served while this node waits for the holder.
+            yield from local.background.rest_in_move(size, since=answered_at - reading_s)
         return True
 
     def _hand_over(self, holder: NodeId, rows: Rows) -> Generator[Step, Any, Rows | None]:

@@ -12,6 +12,8 @@ Rule 4: a replica in another region is read only if this region may lack acknowl
 Anti-entropy brings what that replica lacks.
 Rule 5: a piece is collected and stored in short steps, throttled like any move. Between regions the general rate limit
 of background work applies instead, because that link also carries the writes of clients.
+Rule 6: a *spare* node, which counts for no quorum and has no clients, stores pieces without giving way. Its sources
+still do.
 """
 
 from __future__ import annotations
@@ -163,6 +165,8 @@ class PartitionTransfer:
         self._assigned_by: tuple[RouteTable, frozenset[NodeId]] | None = None
         """The routes and the lost nodes when partitions were last assigned to sources. None after a source was read, or
         has failed."""
+        self._counted_in: tuple[RouteTable, bool] | None = None
+        """The routes that were last checked, and whether this node counts for a quorum in them."""
         self._large: dict[NodeId, bytes] = {}
         """The large collection that is being copied from each source."""
         self._large_counts: Counter[tuple[NodeId, int]] = Counter()
@@ -320,7 +324,9 @@ class PartitionTransfer:
                 return False
             began, pairs = local.turn.now, piece.pairs[start : start + count]
             yield from self._store(pairs)
-            if not is_far:
+            if not is_far and self._is_spare():
+                yield from local.background.rest_while_spare(_cost_bytes(pairs), since=began)
+            elif not is_far:
                 yield from local.background.rest_in_move(_cost_bytes(pairs), since=began)
             elif start + count < len(piece.pairs):
                 yield from local.background.step()
@@ -331,6 +337,14 @@ class PartitionTransfer:
             if (yield from self._copy_large(source, key)) != OK:
                 return False
         return not self.is_over
+
+    def _is_spare(self) -> bool:
+        """Return whether no request waits for this node (rule 6)."""
+        local = self._local
+        if self._counted_in is None or self._counted_in[0] is not local.table:
+            groups = local.table.whole.groups
+            self._counted_in = local.table, any(local.me in placement.counting for placement, _ in groups)
+        return not self._counted_in[1] and not local.background.foreground.has_clients
 
     def _copy_large(self, source: NodeId, key: bytes) -> Steps:
         self._large[source] = key

@@ -30,7 +30,7 @@ def test_everything_is_sent_although_some_keys_vanish_meanwhile() -> None:
 
 @pytest.mark.parametrize(("took_s", "period_s"), [(0.001, 0.005), (1.0, 5 * 100 * DROP_COST_BYTES / SLOWEST_STEP_RATE)])
 def test_deleting_small_copies_leaves_four_fifths_of_the_time_to_clients(took_s: float, period_s: float) -> None:
-    """A step that seems very slow has waited for others, so it is not followed by a very long pause."""
+    """The wait for the holder is no work. A step that seems very slow has waited, too, so its pause is limited."""
     node = World().nodes[0]
     node.membership.publish(PACE, node.settings.handoff_rate_min)
     rows, turn = [(b"key:%d" % number, b"") for number in range(100)], node.local.turn
@@ -40,6 +40,7 @@ def test_deleting_small_copies_leaves_four_fifths_of_the_time_to_clients(took_s:
         steps = node.cleanup._drop("b" * 40, rows)
         step = next(steps)
         while not isinstance(step, Pause):
+            began = turn.now = turn.now + 0.02 * isinstance(step, Rpc)
             step = steps.send({"b" * 40: []} if isinstance(step, Rpc) else None)
         turn.now += took_s
         next(steps, None)

@@ -70,6 +70,21 @@ def test_a_newcomer_goes_on_with_its_copy_after_a_crash(*, power_lost: bool) -> 
     assert process.disk.files[MOVED_FILE] == b""
 
 
+@pytest.mark.parametrize("has_clients", [False, True])
+def test_a_newcomer_with_a_slow_disk_gives_way_only_to_its_own_clients(*, has_clients: bool) -> None:
+    scene = filled(nodes=2, newcomers=1, directives={**SLOW, "handoff-rate-max": "256kb"})
+    scene.process(1).disk.slowness = 50.0
+    scene.process(1).start()
+    scene.wait_until(lambda: copied_count(scene, 1), step_s=0.05)
+    shared_at = scene.node(1).background._shared_at
+    while copied_count(scene, 1) < 0.8 * COUNT:
+        assert scene.ask(int(has_clients), "SET k1 new") == [b"OK"]
+        scene.run(0.2)
+    assert (scene.node(1).background._shared_at > shared_at) == has_clients
+    scene.wait_for_rest()
+    assert scene.differences() == []
+
+
 @pytest.mark.parametrize("harm", ["none", "damaged", "emptied"])
 def test_a_rebuild_goes_on_after_a_crash_unless_its_copies_are_lost(harm: str) -> None:
     scene = filled(nodes=3, directives={**SLOW, "handoff-rate-max": "128kb"})
