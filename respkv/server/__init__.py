@@ -18,6 +18,7 @@
 `tls`           reads certificates and encrypts connections; `tls_port` accepts them.
 `x509`          reads the expiry and the serial number of certificates.
 `disk`          writes, syncs and reads what the node wants.
+`compactions`   frees the disk space of deleted rows.
 `snapshots`     runs the child process of SAVE and BGSAVE.
 `archiving`     runs the child process that ships the archive.
 `syncs`         sends the file of such a process to a client, for SYNC.

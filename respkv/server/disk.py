@@ -15,6 +15,8 @@ Rule 4: Errors are not handled: they end the process.
 Rule 5: The log is synced before RocksDB makes rows of a freeze durable, because they may have changed since the freeze
 began. Otherwise a power cut could keep a part of a command on several keys, and lose the log record with the rest.
 Moves and purges share RocksDB's write buffer with the freeze, so they do not end that buffer before the sync either.
+Rule 6: A purge begins after the small files of its turn are saved, because one of them has the stamp of the flush.
+Otherwise a crash could undo the flush for the keys in the log, but not for those in the tables.
 """
 
 from __future__ import annotations
@@ -45,6 +47,7 @@ from respkv.node.turns import (
     Arrival,
     Departures,
 )
+from respkv.server.compactions import Compactions
 from respkv.storage.disk.directory import pack_watermark, state_path
 from respkv.storage.disk.files import free_disk_bytes, write_atomic
 from respkv.storage.disk.log import CommitLog
@@ -55,6 +58,8 @@ from respkv.storage.small_files import TABLES_DAMAGED_NAME
 T = TypeVar("T")
 Load = tuple[int, list[tuple[int, bytes]]]
 """(token, [(partition, key), ...])."""
+Purge = dict[range, tuple[bytes, list[range]]]
+"""For each range of flushed partitions: the stamp, and the partitions whose rows have to be checked one by one."""
 
 LOAD_THREADS: Final = 2
 KEYS_PER_LOAD: Final = 256
@@ -136,6 +141,7 @@ class Disk:
         post: Callable[[Arrival], None],
         post_from_thread: Callable[[Arrival], None] | None = None,
         load_threads: int = LOAD_THREADS,
+        is_disk_full: Callable[[], bool] = lambda: False,
         crash_hook: Callable[[str], None] = _no_crash,
     ) -> None:
         """`post` receives the arrivals. With `post_from_thread`, the end of a sync or load does not pass through trio.
@@ -161,7 +167,10 @@ class Disk:
         """The position of the log when the latest batch of a freeze was made."""
         self._is_purge_ending = False
         """While a purge writes the tables out, each batch of a freeze may become durable at once."""
-        self._purges: _Queue[dict[range, bytes]] = _Queue()
+        self._range_purges: _Queue[tuple[dict[range, bytes], trio.Event]] = _Queue()
+        """(flush stamps, the end of the saves before them). They have their own task, because a freeze would store
+        later writes in their partitions while they waited for a long purge."""
+        self._purges: _Queue[Purge] = _Queue()
         self._flush_stamps: dict[range, bytes] = {}
         """The latest stamp below which some partitions are to be purged."""
         self._loads: SimpleQueue[Load | None] = SimpleQueue()
@@ -169,11 +178,15 @@ class Disk:
         self._loading = [threading.Lock() for _ in range(load_threads)]
         """Each of these threads holds its lock from the beginning of a read until it has reported the result."""
         self._scans: _Queue[tuple[trio.Event, tuple[int, int, int, int]]] = _Queue()
-        self._saves: _Queue[tuple[str, bytes]] = _Queue()
+        self._saves: _Queue[tuple[str, bytes, trio.Event]] = _Queue()
+        self._saved = trio.Event()
+        """The end of the latest save."""
+        self._saved.set()
         self._reads: set[trio.Event] = set()
         """The ends of the scans whose results were not reported yet."""
         self._threads = trio.CapacityLimiter(math.inf)
         """Each task uses one thread at most. It must not wait for other users of trio's default limiter."""
+        self._compactions = Compactions(tables, threads=self._threads, is_disk_full=is_disk_full)
         self._is_quiet = False
         self._next_write: trio.Event | None = None
         self._free_bytes = free_disk_bytes(directory)
@@ -200,12 +213,13 @@ class Disk:
         for scan in departures.scans:
             self._begin(self._scans, (self._begin_read(), scan))
         for save in departures.saves:
-            self._begin(self._saves, save)
+            self._saved = trio.Event()
+            self._begin(self._saves, (*save, self._saved))
         if departures.purge_below is not None:
-            waiting = {partitions: stamp for job in self._purges.jobs for partitions, stamp in job.items()}
-            self._purges.jobs.clear()
+            waiting = {partitions: stamp for job, _ in self._range_purges.jobs for partitions, stamp in job.items()}
+            self._range_purges.jobs.clear()
             self._flush_stamps |= departures.purge_below
-            self._begin(self._purges, waiting | departures.purge_below)
+            self._begin(self._range_purges, (waiting | departures.purge_below, self._saved))
 
     def write_rows(self, batch: Sequence[Row]) -> bool:
         """Write rows within a turn. Returns False if nothing was written, as when the log must be synced first."""
@@ -224,7 +238,7 @@ class Disk:
     def is_quiet(self) -> bool:
         """Whether no task has work. The reactor asks in every turn, so a yes is remembered."""
         if not self._is_quiet:
-            queues = (self._freezes, self._drops, self._scans, self._purges, self._saves)
+            queues = (self._freezes, self._drops, self._scans, self._range_purges, self._purges, self._saves)
             self._is_quiet = all(queue.is_idle for queue in queues)
         return self._is_quiet
 
@@ -237,7 +251,9 @@ class Disk:
             nursery.start_soon(self._run_threads)
             nursery.start_soon(self._drops.serve, self._drop)
             nursery.start_soon(self._freezes.serve, self._write_freeze)
+            nursery.start_soon(self._range_purges.serve, self._purge_ranges)
             nursery.start_soon(self._purges.serve, self._purge)
+            nursery.start_soon(self._compactions.run)
             nursery.start_soon(self._scans.serve, self._scan)
             nursery.start_soon(self._saves.serve, self._save)
             nursery.start_soon(self._watch_pressure)
@@ -339,7 +355,7 @@ class Disk:
             began = resumed = time.thread_time()
         await trio.to_thread.run_sync(self._log.sync, limiter=self._threads)  # Rule 5.
         await self._write(functools.partial(self._tables.write_watermark, pack_watermark(self._log, segment)))
-        await trio.to_thread.run_sync(self._tables.write_out, limiter=self._threads)
+        await self._compactions.write_out()
         self._flushes_total += 1
         self._crash_hook("after_flush")
         for read in list(self._reads):  # Rule 3.
@@ -380,11 +396,29 @@ class Disk:
             began = time.thread_time()
         return time.thread_time() - began
 
-    async def _purge(self, flush_stamps: dict[range, bytes]) -> None:
-        """Delete the rows of some partitions below a stamp, unless a later purge takes over."""
+    async def _purge_ranges(self, job: tuple[dict[range, bytes], trio.Event]) -> None:
+        """Delete the flushed partitions that need not be read, and leave the others to `_purge`."""
+        flush_stamps, saved = job
+        await saved.wait()  # Rule 6.
+        purge: Purge = {}
         for partitions, stamp in flush_stamps.items():
+            while partitions not in purge:
+                if self._needs_sync(0, rows_count=len(partitions)):
+                    await trio.to_thread.run_sync(self._log.sync, limiter=self._threads)
+                elif (left := self._tables.purge_ranges(stamp, partitions)) is None:
+                    await trio.sleep(STALL_PAUSE_S)
+                else:
+                    purge[partitions] = stamp, left
+        waiting = {partitions: left for each in self._purges.jobs for partitions, left in each.items()}
+        self._purges.jobs.clear()
+        self._begin(self._purges, waiting | purge)
+
+    async def _purge(self, purge: Purge) -> None:
+        """Delete the rows of some partitions below a stamp, unless a later purge takes over."""
+        runs = [(flushed, stamp, run) for flushed, (stamp, left) in purge.items() for run in left]
+        for flushed, stamp, partitions in runs:
             first: bytes | None = b""
-            while first is not None and self._flush_stamps[partitions] == stamp:
+            while first is not None and self._flush_stamps[flushed] == stamp:
                 if self._needs_sync(BATCH_BYTES, rows_count=BATCH_ROWS):
                     await trio.to_thread.run_sync(self._log.sync, limiter=self._threads)
                     continue
@@ -400,7 +434,7 @@ class Disk:
         # would cause that.
         self._is_purge_ending = True
         await trio.to_thread.run_sync(self._log.sync, limiter=self._threads)  # Rule 5.
-        await trio.to_thread.run_sync(self._tables.write_out, limiter=self._threads)
+        await self._compactions.write_out()
         self._is_purge_ending = False
 
     # --- from the tables
@@ -480,9 +514,10 @@ class Disk:
 
     # --- small files and free space
 
-    async def _save(self, job: tuple[str, bytes]) -> None:
-        name, content = job
+    async def _save(self, job: tuple[str, bytes, trio.Event]) -> None:
+        name, content, saved = job
         await trio.to_thread.run_sync(write_atomic, state_path(self._directory, name), content, limiter=self._threads)
+        saved.set()
         self._post((SAVED, name))
 
     async def _watch_pressure(self) -> None:

@@ -22,9 +22,19 @@ from respkv.simulation.scenario import Scenario
 from respkv.simulation.schedule import Schedule
 from respkv.storage import copies
 from respkv.storage.copies import DirectoryIdentity
-from respkv.storage.freeze import BATCH_BYTES, META_PARTITION, PARTITIONS_MAX, UNITS_PARTITION, Row, has_records
+from respkv.storage.dropped_rows import COUNTER_KEY
+from respkv.storage.freeze import (
+    BATCH_BYTES,
+    DROPPED_PARTITION,
+    META_PARTITION,
+    PARTITIONS_MAX,
+    UNITS_PARTITION,
+    Row,
+    has_records,
+)
 from respkv.storage.newest_stamp import NEWEST_KEY, NewestStamp
 from respkv.storage.paged_rows import is_root, whole_record
+from respkv.storage.partition_bounds import PartitionBounds
 from respkv.storage.small_files import COPIED_NAME, COPY
 from respkv.versions.records import ABSENT, STAMP_BYTES
 
@@ -90,8 +100,7 @@ class Disk:
         self._report = report
         self._schedule = schedule
         self._rng = rng
-        self.sync_s = scenario.sync_s
-        self.read_s = scenario.read_s
+        self.sync_s, self.read_s = scenario.sync_s, scenario.read_s
         self._cached_ratio = scenario.cached_ratio
         self._survey_rows, self._survey_read_s = scenario.survey_rows, (0.0, scenario.survey_read_s)
         self.is_survey: Callable[[int, int, int], bool] = lambda partition, first_hash, limit: False
@@ -109,14 +118,16 @@ class Disk:
         self._batch_rows = scenario.paging.batch_rows if scenario.paging else BATCH_ROWS
         self.after_units: Callable[[], None] = lambda: None
         """Called when a freeze has written or deleted some units."""
-        self.scratch_count = 0
-        """How many batches of scratch rows were written."""
+        self.after_purge: Callable[[], None] = lambda: None
+        """Called when a purge has deleted rows. That is not durable before the end of the next freeze."""
+        self._bounds = PartitionBounds(newest=0, may_have_roots=False)
+        self.scratch_count = self.ranges_deleted_count = 0
+        """How many batches of scratch rows were written, and how many ranges purges have deleted whole."""
         self._numbers: set[bytes] = set()
         """The numbers under which units were written, except in writes that a crash has lost."""
         self.log: list[tuple[int, bytes]] = []
-        self.log_start = 0
-        """The position of the first record that is kept. Positions count records."""
-        self.synced = 0
+        self.log_start = self.synced = 0
+        """The positions of the first record that is kept, and of the first that is not durable. They count records."""
         self.tables: dict[RowKey, bytes] = {}
         """The rows that were written out."""
         self._unwritten: list[tuple[RowKey, bytes | None, int]] = []
@@ -130,10 +141,9 @@ class Disk:
         self.holds: list[Hold] = []
         """The holds that receive what is logged."""
         self._identity = DirectoryIdentity(lock_inode=1, birth_ns=0)
-        self._incarnation = 0
+        self._incarnation = self._sync_wanted = 0
         self._saves: deque[tuple[str, bytes]] = deque()
         """Small files are saved in order, as on a real node."""
-        self._sync_wanted = 0
         self._is_syncing = False
 
     @property
@@ -150,6 +160,8 @@ class Disk:
     def read_newest(self) -> None:
         """Do what `Tables.read_newest` does. The simulated tables have no watermark that could change."""
         self.newest = NewestStamp(row=self.tables.get((META_PARTITION, NEWEST_KEY)), watermark=b"")
+        may_have_roots = (DROPPED_PARTITION, COUNTER_KEY) in self.tables
+        self._bounds = PartitionBounds(newest=self.newest.stamp if self.tables else 0, may_have_roots=may_have_roots)
 
     def rows(self, first: int, end: int) -> Iterator[tuple[int, bytes, bytes]]:
         """Answer like `Tables.rows`."""
@@ -339,13 +351,15 @@ class Disk:
         """Answer like `Tables.scan`."""
         order = sorted((xxh64_intdigest(key), key) for number, key in self._visible if number == partition)
         rows: list[tuple[bytes, bytes]] = []
-        size = 0
+        size, next_hash = 0, None
         for place, key in order[bisect_left(order, (first_hash, b"")) :]:
             if (len(rows) >= rows_max or size >= BATCH_BYTES) and xxh64_intdigest(rows[-1][0]) != place:
-                return rows, place
+                next_hash = place
+                break
             rows.append((key, self._visible[partition, key]))
             size += len(key) + len(rows[-1][1])
-        return rows, None
+        self._bounds.note_scanned(partition, rows, first_hash=first_hash, next_hash=next_hash)
+        return rows, next_hash
 
     def _scan(self, token: int, partition: int, first_hash: int, limit: int) -> None:
         self._report((turns.SCANNED, token, *self.scan(partition, first_hash=first_hash, rows_max=limit)))
@@ -354,6 +368,7 @@ class Disk:
         # A crash may tear a simulated batch, so the newest stamp goes first.
         for partition, key, record in (*self.newest.rows_with(batch), *batch):
             self._write((partition, key), record, log_end=log_end)
+        self._bounds.note_written(batch)
 
     def _write(self, key: RowKey, record: bytes | None, *, log_end: int = 0) -> None:
         """The log is synced up to `log_end` before the row is written out."""
@@ -366,17 +381,33 @@ class Disk:
 
     def _purge(self, flush_stamps: dict[range, bytes]) -> None:
         roots: list[RowKey] = []
+        rows_count = len(self._visible)
+        left = [(run, stamp) for flushed, stamp in flush_stamps.items() for run in self._purge_ranges(stamp, flushed)]
         for key, record in sorted(self._visible.items()):
-            if any(
-                key[0] in partitions and record[:STAMP_BYTES] < flush_stamp
-                for partitions, flush_stamp in flush_stamps.items()
-            ):
+            if any(key[0] in partitions and record[:STAMP_BYTES] < flush_stamp for partitions, flush_stamp in left):
                 if is_root(record):
                     roots.append(key)
                 else:
                     self._write(key, None)
         if roots:
             self._later(self.purge_s, self._report, (turns.FLUSHED_ROOTS, roots))
+        if len(self._visible) < rows_count:
+            self.after_purge()
+
+    def _purge_ranges(self, stamp: bytes, partitions: range) -> list[range]:
+        """Do what `Tables.purge_ranges` does, and check each row that this deletes."""
+        whole, left = self._bounds.split(partitions, stamp)
+        for key, record in sorted(self._visible.items()):
+            if any(key[0] in run for run in whole):
+                if record[:STAMP_BYTES] >= stamp or is_root(record):
+                    self._on_violation(f"a range deletion has hit {key[1]!r}, a root or a write after the flush")
+                self._write(key, None)
+            elif key[0] in partitions and not any(key[0] in run for run in left):
+                self._on_violation(f"a purge has taken the partition of {key[1]!r} for empty")
+        for run in whole:
+            self._bounds.note_emptied(run)
+        self.ranges_deleted_count += len(whole)
+        return left
 
     def _write_batch(self, batches: Iterator[list[Row]], end: int) -> None:
         try:

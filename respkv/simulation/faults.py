@@ -43,9 +43,34 @@ class Faults:
     def start(self) -> None:
         if self._world.scenario.random_faults:
             self._pause()
+            self._aim_at_bulk_work()
         if paging := self._world.scenario.paging:
             self._arm_sections(is_armed=True)
             self._world.schedule.after(paging.switch_s, self._want_pages)
+
+    def _aim_at_bulk_work(self) -> None:
+        """Draw the faults that random times would hardly ever hit: during a join, and right after a purge."""
+        scenario = self._world.scenario
+        rng = random.Random(f"bulk work {scenario.seed}")
+        newcomers = self._world.processes[len(self._world.processes) - scenario.newcomers :]
+        for process in self._exposed:
+            if "slow-disk" in scenario.random_faults and process in newcomers and rng.random() < 0.7:
+                self._world.trace.note(f"the disk of n{process.index} is slow")
+                process.disk.slowness = rng.choice((10.0, 50.0))
+                self._healings.append(functools.partial(setattr, process.disk, "slowness", 1.0))
+            if "kill" in scenario.random_faults and rng.random() < 0.3:
+                process.disk.after_purge = functools.partial(self._kill_after_purge, process, rng)
+
+    def _kill_after_purge(self, process: Process, rng: random.Random) -> None:
+        """Kill a process once, before its deletions are durable."""
+
+        def kill() -> None:
+            if not self._is_over and process.node is not None:
+                process.kill(power_lost="power" in self._world.scenario.random_faults and rng.random() < 0.5)
+                self._heal_after(rng.uniform(0.05, 2.0), process.start)
+
+        process.disk.after_purge = lambda: None
+        self._world.schedule.after(rng.uniform(0.0, 0.05), kill)
 
     def _arm_sections(self, *, is_armed: bool) -> None:
         for process in self._exposed:

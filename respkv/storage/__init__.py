@@ -36,6 +36,8 @@ start. A *turn* is one iteration of the event loop. To *reap* a tombstone is to 
 `long_rows`           the sizes of long records that are only in the tables
 `freeze`              rows on their way from memory to the tables
 `newest_stamp`        the row that holds the newest stamp in the tables
+`partition_bounds`    which partitions a flush may delete from the tables as one range
+`dead_space`          decides when the tables are compacted after deletions
 `log_format`          the binary format of the commit log
 `row_keys`            the format of keys in RocksDB
 `copies`              decides whether a data directory is a copy

@@ -126,6 +126,8 @@ class Store:
         self._partitions_dropped: set[int] = set()
         self.unswept: dict[int, None] = {}
         """The partitions that were flushed and still wait for `store_flushing.sweep`."""
+        self.unpurged: set[int] = set()
+        """The partitions in which the survey has met flushed rows."""
         self.may_have_flushed_roots = False
         """Whether the tables may hold flushed large collections that the purge has not found yet. Until it has, the
         store must not become resident: it would overwrite their root rows without reading them, and leak their

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from respkv.storage import store_loading
+from respkv.storage.partition_bounds import runs_of
 from respkv.storage.store import Store
 from respkv.versions.records import (
     ABSENT,
@@ -78,6 +79,16 @@ def sweep(store: Store, partition: int) -> None:
         store_loading.begin_survey(store, [partition])
     else:
         store_loading.end_survey(store, partition)
+
+
+def unpurged_ranges(store: Store) -> dict[range, bytes]:
+    """Return the partitions in which the survey has met flushed rows, with their flush stamps."""
+    stamps = store.flush_stamps
+    return {
+        run: stamp
+        for stamp in sorted({stamps[partition] for partition in store.unpurged})
+        for run in runs_of(sorted([partition for partition in store.unpurged if stamps[partition] == stamp]))
+    }
 
 
 def note_reloaded(store: Store) -> None:

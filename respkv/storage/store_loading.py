@@ -129,8 +129,10 @@ def survey(
             continue
         if is_root(record):
             _survey_root(store, partition, key, record, memory_bytes_max=bytes_max)
+        elif record < flush_stamp:
+            store.unpurged.add(partition)
         # The large collections of earlier formats are always in memory.
-        elif record >= flush_stamp and not refers_to_rows(record):
+        elif not refers_to_rows(record):
             left = without_flushed(record, flush_stamp) if flush_stamp else record
             store.count_row(partition, key, left, memory_bytes_max=bytes_max, keeps_dead=False)
     if next_hash is None:

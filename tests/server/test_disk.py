@@ -338,6 +338,7 @@ async def test_purge_deletes_old_records_in_the_background(tmp_path: Path) -> No
         assert min(record for _, _, record in run.tables.rows()) == (4_000).to_bytes(8, "big")
 
 
+@pytest.mark.slow
 async def test_purge_frees_disk_space(tmp_path: Path) -> None:
     async with running(tmp_path) as run:
         run.obey(
@@ -349,8 +350,8 @@ async def test_purge_frees_disk_space(tmp_path: Path) -> None:
         assert run.tables.size_bytes() > 300_000
         run.obey(purge_below={range(1 << 14): (90).to_bytes(8, "big")})
         with trio.fail_after(PATIENCE_S):
-            while run.tables.size_bytes() > 50_000:
-                await trio.lowlevel.checkpoint()
+            while run.tables.size_bytes() > 50_000:  # noqa: ASYNC110 - no event tells
+                await trio.sleep(0.05)
         assert len(list(run.tables.rows())) == 10
 
 

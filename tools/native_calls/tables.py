@@ -79,6 +79,8 @@ def _reads(tables: Tables) -> Iterator[CallPath]:
     yield calling("scan, backwards and abandoned", lambda: next(tables.raw_rows(1, backwards=True)))
     yield calling("purge_below", partial(tables.purge_below, bytes(STAMP_BYTES), range(1, 2), rows_max=2))
     yield calling("statistics", tables.statistics)
+    yield calling("file_counts", tables.file_counts)
+    yield calling("is_compacting", tables.is_compacting)
 
 
 def _damaged_reads(tables: Tables) -> Iterator[CallPath]:
@@ -94,7 +96,14 @@ def _writes(tables: Tables) -> Iterator[CallPath]:
         tables.write([(1, b"key", _RECORD)])
         tables.write_out()
 
+    def write_and_purge() -> None:
+        tables.write([(3, b"key", _RECORD)])
+        tables.purge_ranges(b"\xff" * STAMP_BYTES, range(3, 4))
+        tables.write_out()
+
     # The buffer is so small that RocksDB flushes and compacts all the time, and refuses some of the writes.
     yield in_turn("write, with stalls", lambda key: tables.write([(1, key, _RECORD), (2, key, None)]), _KEYS)
     yield CallPath("write_out", write_and_flush, calls_max=5000)
+    yield CallPath("purge_ranges", write_and_purge, calls_max=5000)
+    yield CallPath("compact_older_than", partial(tables.compact_older_than, None), calls_max=1000)
     yield calling("write_out, nothing to flush", tables.write_out)

@@ -7,12 +7,14 @@ Rule 1: no turn visits all records. A node without records above the flush stamp
 One that has keys of other databases, or has taken newer writes, sweeps one partition after another.
 Rule 2: a node that learns of a flush late may have newer records that are only in the tables. The survey counts those
 again (`table_survey`). Otherwise no row is read.
+Rule 3: a stop or a crash can interrupt a *purge*, which deletes the flushed rows from the tables. The survey after the
+next start meets those rows, and their partitions are purged again when it ends.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from respkv.coordinator.coordinator import Coordinator
 from respkv.storage import store_flushing
@@ -26,18 +28,27 @@ COST_OF_A_PARTITION = 50
 class Flush:
     """Removes flushed records from memory, and counts what is left."""
 
-    def __init__(self, coordinator: Coordinator, *, hints: HintBook) -> None:
+    def __init__(
+        self, coordinator: Coordinator, *, hints: HintBook, purge: Callable[[dict[range, bytes]], None]
+    ) -> None:
+        """`purge` has the rows of some partitions below a stamp deleted from the tables."""
+        self._purge = purge
+        self._has_resumed_purges = False
         self._turn = coordinator.turn
         self._clock = coordinator.clock
         self._store = coordinator.store
         self._hints = hints
 
-    def raise_flush_stamps(self, flush_stamps: Mapping[int, bytes]) -> dict[range, bytes]:
-        """Hide the records below these stamps, and begin to remove them. Returns the stamps that have risen."""
+    def raise_flush_stamps(self, flush_stamps: Mapping[int, bytes]) -> None:
+        """Hide the records below these stamps, and begin to remove them."""
+        if not self._store.residency.unread and not self._store.unpurged:
+            # A later survey follows a flush, whose purge is still running.
+            self._has_resumed_purges = True
         flushed = store_flushing.raise_flush_stamps(self._store, flush_stamps, highest=self._clock.last.to_bytes(8))
         if flushed.is_empty:
             self._hints.forget_all()
-        return flushed.flush_stamps
+        if flushed.flush_stamps:
+            self._purge(flushed.flush_stamps)
 
     def drop_roots(self, roots: list[tuple[int, bytes]]) -> None:
         """Delete the large collections that a purge has found. Each is given with its partition."""
@@ -46,6 +57,9 @@ class Flush:
 
     def tick(self) -> None:
         store = self._store
+        if self._may_resume_purges():
+            self._has_resumed_purges = True
+            self._purge(store_flushing.unpurged_ranges(store))
         store.garbage.free_some(store.step_size)
         left = SWEPT_PER_TURN
         while store.unswept and left > 0:
@@ -53,5 +67,9 @@ class Flush:
             left -= len(store.records(partition)) + COST_OF_A_PARTITION
             store_flushing.sweep(store, partition)
 
+    def _may_resume_purges(self) -> bool:
+        return bool(self._store.unpurged) and not self._has_resumed_purges and not self._store.residency.unread
+
     def next_due(self) -> float:
-        return math.inf if self._store.garbage.is_empty() and not self._store.unswept else self._turn.now
+        is_idle = self._store.garbage.is_empty() and not self._store.unswept and not self._may_resume_purges()
+        return math.inf if is_idle else self._turn.now

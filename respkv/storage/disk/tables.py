@@ -20,6 +20,8 @@ These properties of rocksdict 0.3.29 were measured. They decide which thread may
 - A step of an iterator passes deleted rows at about a microsecond each. With a limit on skipped rows it fails
   with "Result incomplete", and does not report how far it got.
 - `close` flushes the write buffers, and so does freeing the object. No option of rocksdict turns that off.
+- `compact_range` flushes the write buffers, which breaks rule 5 of `server.disk`. It also takes whole files, however
+  narrow its range is, and a stop would have to wait for it. `compact_older_than` has none of these problems.
 - Without raw mode rocksdict unpickles the values that it reads, which runs code from a file.
 """
 
@@ -39,10 +41,13 @@ import rocksdict
 
 from respkv.errors import DamageError, StorageError
 from respkv.pulse import PULSE
+from respkv.storage.dead_space import Deletions, FileCounts
 from respkv.storage.disk.files import make_directory
-from respkv.storage.freeze import BATCH_BYTES, META_PARTITION, Row, from_tables, in_tables
+from respkv.storage.dropped_rows import COUNTER_KEY
+from respkv.storage.freeze import BATCH_BYTES, DROPPED_PARTITION, META_PARTITION, Row, from_tables, in_tables
 from respkv.storage.newest_stamp import NEWEST_KEY, NewestStamp
 from respkv.storage.paged_rows import is_root
+from respkv.storage.partition_bounds import PartitionBounds
 from respkv.storage.row_keys import row_key
 from respkv.versions.records import ABSENT, STAMP_BYTES
 
@@ -72,9 +77,8 @@ _BUFFER_FULL_RATIO: Final = 0.8
 the last block."""
 _BUFFER_BYTES_PER_ROW: Final = 64
 _LOG_FILE_BYTES_MAX: Final = 1 << 20
-# A file with this fraction of deletions is compacted, which frees its space. It must exceed one half, because ordinary
-# changes of large collections delete one row for each row that they write.
-_DELETIONS_RATIO: Final = 0.6
+_LAST_LEVEL: Final = 6
+_USUAL_AGE_S: Final = 30 * 86400  # RocksDB's default.
 # RocksDB's default: 25 files of a level.
 _COMPACTION_BYTES_MAX: Final = 25 * (64 << 20)
 
@@ -131,9 +135,14 @@ class Tables:
         """How many calls of `get_cached` were answered without the disk."""
         self.newest = NewestStamp(row=None, watermark=None)
         """The newest stamp in the tables. A node calls `read_newest` to load it before it writes."""
+        self._bounds = PartitionBounds(newest=0 if self._is_empty else None, may_have_roots=not self._is_empty)
+        self._deletions = Deletions()
 
     def read_newest(self) -> None:
         self.newest = NewestStamp(row=self.get_raw(NEWEST_ROW), watermark=self.watermark())
+        if not self._is_empty:
+            may_have_roots = self.get_row(DROPPED_PARTITION, COUNTER_KEY) is not None
+            self._bounds = PartitionBounds(newest=self.newest.stamp, may_have_roots=may_have_roots)
 
     def get_many(self, keys: Sequence[tuple[int, bytes]]) -> list[bytes | None]:
         """Read the records of (partition, key) pairs. Call it in a thread, because it waits for the disk."""
@@ -172,7 +181,11 @@ class Tables:
         The rows are sorted, because that saves a sixth of the time in RocksDB's memtable. Of several rows with one key,
         the last one counts.
         """
-        return self.write_raw(sorted(_raw(batch) + _raw(self.newest.rows_with(batch)), key=itemgetter(0)))
+        if not self.write_raw(sorted(_raw(batch) + _raw(self.newest.rows_with(batch)), key=itemgetter(0))):
+            return False
+        self._bounds.note_written(batch)
+        self._deletions.note(batch)
+        return True
 
     def may_fill_buffer(self, size: int, *, rows_count: int) -> bool:
         """Return whether writing `rows_count` rows of `size` bytes in total may make RocksDB flush its write buffer."""
@@ -202,7 +215,9 @@ class Tables:
         number = in_tables(partition)
         rows, following = self._batch(_PREFIX.pack(number, first_hash), _PREFIX.pack(number + 1, 0), rows_max)
         found = [(key[_PREFIX_BYTES:], record) for key, record in rows]
-        return found, None if following is None else _PREFIX.unpack(following)[1]
+        next_hash: int | None = None if following is None else _PREFIX.unpack(following)[1]
+        self._bounds.note_scanned(number, found, first_hash=first_hash, next_hash=next_hash)
+        return found, next_hash
 
     def _batch(self, first: bytes, end: bytes, rows_max: int) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
         """Read some rows between two prefixes in a short time. Also returns the prefix to continue with, or None.
@@ -242,6 +257,28 @@ class Tables:
         for key, record in self._walk(_PARTITION.pack(first), end=_PARTITION.pack(end)):
             yield (key[0] << 8) | key[1], key[_PREFIX_BYTES:], record
 
+    def purge_ranges(self, stamp: bytes, partitions: range) -> list[range] | None:
+        """Delete those of the partitions that have only rows below `stamp` and no roots, without reading them.
+
+        Returns the other partitions, which need `purge_below`, or None if RocksDB is stalling writes. A range
+        tombstone hides only the rows that were written before it.
+        """
+        whole, left = self._bounds.split(partitions, stamp)
+        if not whole:
+            return left
+        ranges = [_key_range(run) for run in whole]
+        batch = rocksdict.WriteBatch(raw_mode=True)
+        for start, end in ranges:
+            batch.delete_range(start, end)
+        if not self._commit(batch):
+            return None
+        for run in whole:
+            self._bounds.note_emptied(run)
+        for file in self._rocksdb.live_files():
+            if file["start_key"] < ranges[-1][1] and file["end_key"] >= ranges[0][0]:
+                self._deletions.range_bytes += file["size"]
+        return left
+
     def purge_below(
         self,
         stamp: bytes,
@@ -260,7 +297,7 @@ class Tables:
         newer record can be written in between. If RocksDB is stalling writes, `first` is returned.
         """
         assert len(stamp) == STAMP_BYTES
-        start, end = _PREFIX.pack(in_tables(partitions[0]), 0), _PREFIX.pack(in_tables(partitions[-1]) + 1, 0)
+        start, end = _key_range(partitions)
         rows, following = self._batch(first or start, end, rows_max)
         doomed: list[tuple[bytes, bytes | None]] = []
         for key, record in rows:
@@ -268,7 +305,11 @@ class Tables:
                 doomed.append((key, None))
             elif record[:STAMP_BYTES] < stamp and roots is not None:
                 roots.append((from_tables(_PARTITION.unpack_from(key)[0])[0], key[_PREFIX_BYTES:]))
-        return following if not doomed or self.write_raw(doomed) else first
+        if doomed and not self.write_raw(doomed):
+            return first
+        self._deletions.written_count += len(doomed)
+        self._deletions.rows_count += len(doomed)
+        return following
 
     def raw_rows(self, partition: int, *, backwards: bool) -> Iterator[tuple[bytes, bytes]]:
         """Yield the rows of a partition from either end, with their keys in RocksDB.
@@ -281,7 +322,6 @@ class Tables:
 
     def write_raw(self, rows: Sequence[tuple[bytes, bytes | None]]) -> bool:
         """Write or delete rows, given their keys in RocksDB. Returns False if RocksDB is stalling writes."""
-        self._is_empty = False
         batch = rocksdict.WriteBatch(raw_mode=True)
         put, delete = batch.put, batch.delete
         for key, record in rows:
@@ -290,6 +330,10 @@ class Tables:
             else:
                 PULSE.announce_bytes(len(record))
                 put(key, record)
+        return self._commit(batch)
+
+    def _commit(self, batch: rocksdict.WriteBatch) -> bool:
+        self._is_empty = False
         with _explained("write to the tables"):
             try:
                 self._rocksdb.write(batch, self._write_options)
@@ -318,6 +362,34 @@ class Tables:
     def memory_bytes(self) -> int:
         """The memory used by the filters and indexes of the open files, outside the block cache."""
         return self._number("estimate-table-readers-mem")
+
+    def take_deletions(self) -> Deletions:
+        """Return what was deleted since the last call."""
+        deletions, self._deletions = self._deletions, Deletions()
+        return deletions
+
+    def file_counts(self) -> FileCounts:
+        files = self._rocksdb.live_files()
+        return FileCounts(
+            rows_count=sum([file["num_entries"] - file["num_deletions"] for file in files]),
+            deletions_count=sum([file["num_deletions"] for file in files if file["level"] < _LAST_LEVEL]),
+        )
+
+    def compact_older_than(self, age_s: int | None) -> None:
+        """Make RocksDB move all files with older rows to the last level, which drops deleted rows. None ends that.
+
+        This returns before the work is done. Call it in a thread, because it syncs a small file.
+        """
+        # The age limit does not apply to the last level that has files, even if that is level 0.
+        is_flat = age_s is not None and not any(file["level"] for file in self._rocksdb.live_files())
+        trigger = 1 if is_flat else _LEVEL0_FILES
+        with _explained("compact the tables"):
+            self._rocksdb.set_options(
+                {"ttl": str(age_s or _USUAL_AGE_S), "level0_file_num_compaction_trigger": str(trigger)}
+            )
+
+    def is_compacting(self) -> bool:
+        return bool(self._number("compaction-pending") or self._number("num-running-compactions"))
 
     def compaction_bytes_max(self, coming_bytes: int) -> int:
         """Return how much free disk space a compaction may need, after `coming_bytes` more were written.
@@ -379,6 +451,10 @@ class Tables:
         return self._rocksdb.property_int_value("rocksdb." + name) or 0
 
 
+def _key_range(partitions: range) -> tuple[bytes, bytes]:
+    return _PREFIX.pack(in_tables(partitions[0]), 0), _PREFIX.pack(in_tables(partitions[-1]) + 1, 0)
+
+
 def _raw(rows: Sequence[Row]) -> list[tuple[bytes, bytes | None]]:
     return [(row_key(number, key), record) for number, key, record in rows]
 
@@ -437,7 +513,6 @@ def _rocksdb_options(options: TablesOptions) -> rocksdict.Options:
     rocksdb.set_max_write_buffer_number(_WRITE_BUFFERS_MAX)
     rocksdb.set_max_background_jobs(2)
     rocksdb.set_max_open_files(options.open_files_max)
-    rocksdb.add_compact_on_deletion_collector_factory(0, 0, _DELETIONS_RATIO)
     rocksdb.set_max_compaction_bytes(_COMPACTION_BYTES_MAX)
     # Each input file of a compaction has such a buffer. The default is 2 MB.
     rocksdb.set_compaction_readahead_size(_READAHEAD_BYTES)

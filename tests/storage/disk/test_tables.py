@@ -350,3 +350,22 @@ def test_readable_rows_of_damaged_tables_are_salvaged(tmp_path: Path) -> None:
     assert saved.rows_count == len(keys) - records.count(None) + 1
     source.close()
     target.close()
+
+
+def test_a_range_deletion_hides_neither_later_writes_nor_other_partitions(tmp_path: Path) -> None:
+    tables = Tables(tmp_path)
+    write_all(tables, [(number % 4, b"%d" % number, stamp(1)) for number in range(8000)])
+    assert tables.write([(2, b"newer", stamp(5))])
+    tables.write_out()
+    assert tables.purge_ranges(stamp(5), range(3)) == [range(2, 3)]
+    assert tables.write([(0, b"0", stamp(6))])
+    for _ in range(2):
+        assert tables.get_many([(0, b"0"), (0, b"4"), (3, b"3")]) == [stamp(6), None, stamp(1)]
+        assert tables.get_cached(0, b"0") == stamp(6)
+        assert not tables.get_cached(0, b"4")
+        # Rows that were deleted one by one would take several calls.
+        assert [read_pages(tables, number, limit=10) for number in (0, 1)] == [[[(b"0", stamp(6))]], [[]]]
+        tables.close()
+        tables = Tables(tmp_path)
+    assert tables.purge_ranges(stamp(9), range(3)) == [range(3)], "nothing is known of these tables"
+    tables.close()
