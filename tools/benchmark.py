@@ -11,6 +11,7 @@
     python tools/benchmark.py --memory        resident memory of a node with a million keys, and with maxmemory 100mb
     python tools/benchmark.py --size          one node at two sizes, beside Kvrocks: memory, writes, reads, starts
     python tools/benchmark.py --moves         five million keys and a client: a join, a leave, a lost disk, an absence
+    python tools/benchmark.py --flush         the CPU time of FLUSHDB on one node, beside a client that keeps writing
     python tools/benchmark.py --backlog       ten million jobs in one key: an absence, a join, a backup, a restore
     python tools/benchmark.py --restart       how long a node with a million keys takes to serve again
     python tools/benchmark.py --stall         latency at a low fixed rate before, during and after a node is stopped
@@ -248,7 +249,7 @@ def main() -> None:
         sys.exit(0 if loads.run(arguments) else 1)
     if arguments.regions:
         sys.exit(0 if regions.run(arguments) else 1)
-    if any(rows is not None for rows in (arguments.size, arguments.moves, arguments.backlog)):
+    if any(rows is not None for rows in (arguments.size, arguments.moves, arguments.flush, arguments.backlog)):
         sys.exit(0 if size.run(arguments) else 1)
     if arguments.backups is not None:
         sys.exit(0 if backups.run(arguments) else 1)

@@ -4,5 +4,5 @@
 `growth` compares a figure with that at a tenth of the keys. `one_node` has the rows of `--size` that grow one node,
 `fresh_nodes` those that start new nodes for each size, and `cold_collections` those on large collections. `scenes` has
 the scenes of `--moves`. `backlog` has those of `--backlog`, and `jobs` their producer and their workers.
-`survey` has the row that restarts a node at rest and under writes.
+`survey` has the row that restarts a node at rest and under writes. `flush` has `--flush`.
 """

@@ -62,8 +62,7 @@ def moving(setup: Setup, folder: Path) -> Figures:
     own_code = yield from _move(growth, setup.keys, setup, folder / "larger")
     if setup.baseline is None:
         return
-    # Compiled code belongs to an environment, so the baseline runs in its own.
-    entry = ["env", "-C", str(setup.baseline), ".venv/bin/python", "-m", "respkv", "server"]
+    entry = setup.baseline_entry()
     earlier = Growth(prefix="a move of the baseline: ")
     yield from (
         figure._replace(goal="", is_met=None)

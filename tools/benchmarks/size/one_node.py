@@ -10,7 +10,17 @@ from pathlib import Path
 from tools.benchmarks.rows import Figures
 from tools.benchmarks.size.growth import STEP, Growth, Quantity
 from tools.benchmarks.size.keys import LONG_BYTES, REPLY_S, name_of, value_of
-from tools.benchmarks.size.processes import MB, STEP_S_MAX, Server, Setup, is_ready, single_servers, wait_idle
+from tools.benchmarks.size.processes import (
+    MB,
+    STEP_S_MAX,
+    Server,
+    Setup,
+    is_ready,
+    single_servers,
+    tables_bytes,
+    wait_freed,
+    wait_idle,
+)
 from tools.cluster.harness import wait_until
 from tools.cluster.wire import is_error
 
@@ -134,6 +144,7 @@ def _flush(growth: Growth, keys: int, servers: Sequence[Server]) -> Figures:
     for server in servers:
         data = server.keys
         wait_idle(server.node)
+        before_bytes = tables_bytes(server.node) if server is servers[0] else 0
         before_s, started = server.processor_s(), time.monotonic()
         with server.node.connect(timeout_s=REPLY_S) as wire:
             if (reply := wire.ask("FLUSHDB")) != b"OK":
@@ -142,6 +153,7 @@ def _flush(growth: Growth, keys: int, servers: Sequence[Server]) -> Figures:
         sample, data.numbers = data.sample(), range(0)
         if server is servers[0]:
             _wait_counted(server)
+            wait_freed(server.node, bytes_before=before_bytes)
         wait_idle(server.node)
         costs_s.append(server.processor_s() - before_s)
         data.check(sample, are_gone=True)

@@ -11,6 +11,8 @@ from typing import NamedTuple
 
 from respkv.client.replies import why_not_ready
 from respkv.config.memory import resident_bytes_max
+from respkv.server.compactions import AGE_S
+from respkv.storage.dead_space import WAIT_BYTES_PER_S, WAIT_S_MIN
 from tools.benchmarks.servers import processor_s
 from tools.benchmarks.size.keys import SHORT_BYTES, Keys
 from tools.cluster.harness import HOST, Cluster, NodeProcess, running_cluster, wait_until
@@ -37,6 +39,10 @@ class Setup(NamedTuple):
 
     def all_directives(self) -> list[str]:
         return ["--maxmemory", f"{self.maxmemory_mb}mb", *self.directives]
+
+    def baseline_entry(self) -> list[str]:
+        """Return what starts a node of the baseline. Compiled code belongs to an environment, so it runs in its own."""
+        return ["env", "-C", str(self.baseline), ".venv/bin/python", "-m", "respkv", "server"]
 
 
 def allowed_mb(node: NodeProcess, *, keys: int) -> float:
@@ -75,6 +81,22 @@ def wait_idle(*nodes: NodeProcess) -> None:
         return all(processor_s(node.pid) - old < IDLE_SHARE * IDLE_S for node, old in zip(nodes, before, strict=True))
 
     wait_until("the servers are idle", is_idle, within_s=REST_S_MAX)
+
+
+def tables_bytes(node: NodeProcess) -> int:
+    return int(node.info()["respkv_disk_tables_bytes_on_disk"])
+
+
+def wait_freed(node: NodeProcess, *, bytes_before: int) -> None:
+    """Wait until the tables have shrunk to a tenth, or to a megabyte."""
+    bytes_max = max(bytes_before // 10, MB)
+    wait_until("the disk space returns", lambda: tables_bytes(node) <= bytes_max, within_s=REST_S_MAX, every_s=0.5)
+
+
+def wait_compacted(*nodes: NodeProcess) -> None:
+    """Wait for the compaction that follows the last deletions after a while, so that its cost is counted too."""
+    time.sleep(max(map(tables_bytes, nodes)) / WAIT_BYTES_PER_S + WAIT_S_MIN + AGE_S)
+    wait_idle(*nodes)
 
 
 def is_ready(node: NodeProcess) -> bool:

@@ -18,6 +18,7 @@ from tools.benchmarks.returns import Foreground, p99_ms
 from tools.benchmarks.rows import Figure, Figures
 from tools.benchmarks.size.keys import CheckedRequests, Keys, described
 from tools.benchmarks.size.processes import (
+    MB,
     STEP_S_MAX,
     Setup,
     allowed_mb,
@@ -26,6 +27,8 @@ from tools.benchmarks.size.processes import (
     is_ready,
     peak_mb,
     respkv_cluster,
+    wait_compacted,
+    written_bytes,
 )
 from tools.cluster.harness import Cluster, NodeProcess, wait_until
 from tools.cluster.wire import packed
@@ -36,6 +39,8 @@ WARM_UP_S = 2.0
 CATCHING_UP_S = 10.0
 LOOK_S = 0.5
 SCENE_S_MAX = 1200
+SERVING_S_MAX, JOIN_S_MAX = 120, 360
+CLEANUP_BYTES_RATIO_MAX = 1 / 3
 P99_RATIO_MAX = 3
 PROGRESS_GAP_MAX = 10
 KILLED_AT_SHARE, KILLED_BEFORE_SHARE = 0.4, 0.9
@@ -65,12 +70,15 @@ class Stage:
         self.began = 0.0
         self.notes: list[Figure] = []
         """Figures that only this scene has."""
+        self.written_before_cleanup: dict[NodeProcess, int] = {}
+        """The bytes that each former replica had written when the copy of a join ended."""
+        self.cleanup_bytes = 0
 
     def copies(self) -> int:
         return COPIES * (len(self.keys.numbers) + CheckedRequests.OWN_KEYS)
 
     def reset(self) -> None:
-        self.peaks_mb, self.notes = {}, []
+        self.peaks_mb, self.notes, self.written_before_cleanup = {}, [], {}
         for node in self.cluster.running:
             forget_peak(node)
 
@@ -133,8 +141,25 @@ def shows_settled(status: dict[str, Any], count: int) -> bool:
 
 
 def _join(stage: Stage) -> dict[str, int]:
-    new = stage.cluster.add()
+    old = stage.cluster.running
+    stage.written_before_cleanup = {node: written_bytes(node) for node in old}
+    new = stage.cluster.add(entry=old[0].entry)
     stage.begin(new)
+    most = {node.name: stage.copies() // len(old) for node in old}
+
+    def is_cleaning(look: Look) -> bool:
+        return any(look.held.get(name, count) < count for name, count in most.items())
+
+    # The cleanup begins when the new node serves reads. Bytes are counted from the look before it.
+    def has_copied(look: Look) -> bool:
+        if not is_cleaning(look):
+            stage.written_before_cleanup = {node: written_bytes(node) for node in old}
+        return is_cleaning(look) and is_ready(new)
+
+    stage.wait_for("the new node serves", has_copied, stage.cluster.running)
+    took_s = time.monotonic() - stage.began
+    goal = f"at most {SERVING_S_MAX} s"
+    stage.notes.append(Figure("time until the new node serves", f"{took_s:.0f} s", goal, took_s <= SERVING_S_MAX))
     stage.wait_over()
     return {new.name: 0}
 
@@ -250,8 +275,12 @@ def _play(name: str, stage: Stage, *, usual_s: float) -> Figures:
         before = SCENES[name](stage)
         took_s = time.monotonic() - stage.began
         latencies, _ = client.stop()
-    title, goal = f"{name}: time, with cleanup", f"at most {SCENE_S_MAX} s"
-    yield Figure(title, f"{took_s:.0f} s", goal, took_s <= SCENE_S_MAX)
+    limit_s = JOIN_S_MAX if name == "join" else SCENE_S_MAX
+    yield Figure(f"{name}: time, with cleanup", f"{took_s:.0f} s", f"at most {limit_s} s", took_s <= limit_s)
+    if written := stage.written_before_cleanup:
+        wait_compacted(*written)
+        stage.cleanup_bytes = sum(written_bytes(node) - count for node, count in written.items())
+        yield Figure(f"{name}: written by the cleanup, on all former replicas", f"{stage.cleanup_bytes / MB:.0f} MB")
     yield from (note._replace(name=f"{name}: {note.name}") for note in stage.notes)
     usual_ms = p99_ms([latency for due, latency in latencies if usual_from <= due <= usual_until])
     during_ms = p99_ms([latency for due, latency in latencies if due >= stage.began])
@@ -267,14 +296,31 @@ def _play(name: str, stage: Stage, *, usual_s: float) -> Figures:
     yield from _promises(name, stage, Counter(client.failures))
 
 
+def _fill(stage: Stage, count: int) -> None:
+    stage.begin()
+    stage.keys.send(packed("SET", name, "new") for name in CheckedRequests.own_names())
+    stage.keys.grow(count)
+    stage.wait_over()
+
+
+def _compare_join(setup: Setup, folder: Path, *, cleanup_bytes: int, usual_s: float) -> Figures:
+    """Play the join with the baseline, and compare what the cleanups have written."""
+    with respkv_cluster(folder / "baseline", setup, count=COPIES, entry=setup.baseline_entry()) as cluster:
+        stage = Stage(cluster, Keys(cluster[0]), trace=folder / "progress.txt")
+        _fill(stage, setup.keys)
+        for figure in _play("join", stage, usual_s=usual_s):
+            yield figure._replace(name=f"baseline, {figure.name}", goal="", is_met=None)
+    ratio = cleanup_bytes / stage.cleanup_bytes
+    is_met = ratio <= CLEANUP_BYTES_RATIO_MAX
+    yield Figure("join: written by the cleanup / the baseline", f"{ratio:.2f}", "at most a third", is_met)
+
+
 def play_all(setup: Setup, names: Collection[str], folder: Path, *, usual_s: float = USUAL_S) -> Figures:
     """Fill three nodes, and play these of `ROWS`. An exception ends the run, because scenes build on each other."""
+    cleanup_bytes = 0
     with respkv_cluster(folder / "cluster", setup, count=COPIES) as cluster:
         stage = Stage(cluster, Keys(cluster[0]), trace=folder / "progress.txt")
-        stage.begin()
-        stage.keys.send(packed("SET", name, "new") for name in CheckedRequests.own_names())
-        stage.keys.grow(setup.keys)
-        stage.wait_over()
+        _fill(stage, setup.keys)
         yield Figure(f"writing {setup.keys:,} keys: time", f"{time.monotonic() - stage.began:.0f} s")
         yield from _promises("writing", stage, Counter())
         for name in SCENES:
@@ -283,7 +329,11 @@ def play_all(setup: Setup, names: Collection[str], folder: Path, *, usual_s: flo
             if name == "leave" and len(cluster.running) == COPIES:
                 _join(stage)
             yield from _play(name, stage, usual_s=usual_s)
+            if name == "join":
+                cleanup_bytes = stage.cleanup_bytes
         if "read-all" in names:
             stage.reset()
             stage.keys.check(stage.keys.numbers)
             yield from _promises(f"reading all {len(stage.keys.numbers):,} keys", stage, Counter())
+    if setup.baseline and "join" in names:
+        yield from _compare_join(setup, folder, cleanup_bytes=cleanup_bytes, usual_s=usual_s)

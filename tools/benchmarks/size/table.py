@@ -1,4 +1,4 @@
-"""The options and the tables of `--size`, `--moves` and `--backlog`."""
+"""The options and the tables of `--size`, `--moves`, `--flush` and `--backlog`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tools import programs
 from tools.benchmarks.rows import Figures, Row, Table, print_tables
-from tools.benchmarks.size import backlog, cold_collections, fresh_nodes, jobs, one_node, scenes, survey
+from tools.benchmarks.size import backlog, cold_collections, flush, fresh_nodes, jobs, one_node, scenes, survey
 from tools.benchmarks.size.growth import HEADS
 from tools.benchmarks.size.processes import Setup
 
@@ -37,6 +37,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     group = parser.add_argument_group("size, moves and backlog")
     group.add_argument("--size", nargs="*", choices=ROWS, help="all rows, or these")
     group.add_argument("--moves", nargs="*", choices=scenes.ROWS, help="all scenes, or these")
+    group.add_argument("--flush", action="store_true", default=None)
     group.add_argument("--backlog", nargs="*", choices=jobs.KINDS, help="all types, or these")
     group.add_argument("--elements", type=partial(_at_least, KEYS_MIN), default=ELEMENTS, help=f"default {ELEMENTS}")
     group.add_argument("--keys", type=partial(_at_least, KEYS_MIN), default=KEYS, help=f"default {KEYS}")
@@ -71,6 +72,8 @@ def run(arguments: argparse.Namespace) -> bool:
             tables.append(size_table(setup, names))
         if "survey" in names:
             tables.append(Table({"survey": partial(survey.play, setup)}, row_s_max=ROW_S_MAX))
+    if arguments.flush:
+        tables.append(Table({"flush": partial(flush.play, setup)}, row_s_max=ROW_S_MAX))
     if arguments.moves is not None:
         play = partial(scenes.play_all, setup, arguments.moves or scenes.ROWS, usual_s=scenes.USUAL_S * arguments.scale)
         tables.append(Table({"moves": play}, row_s_max=ROW_S_MAX))
