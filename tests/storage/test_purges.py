@@ -8,7 +8,6 @@ from respkv.storage.freeze import PARTITIONS_MAX
 from respkv.storage.partition_bounds import PartitionBounds
 from respkv.versions.records import pack_stamp
 from tests.simulation.scene import Scene, both_ways
-from tests.storage.test_sections_with_faults import freeze, paged, units_count, words
 
 KEYS = "MSET " + " ".join(f"k{number} old" for number in range(40))
 
@@ -28,20 +27,7 @@ def test_only_a_scan_without_gaps_replaces_what_a_start_assumes() -> None:
     assert bounds.split(range(4), pack_stamp(10)) == ([range(1), range(2, 3)], [range(1, 2), range(3, 4)])
 
 
-@pytest.mark.parametrize("restarts", [False, True])
-def test_a_large_collection_spares_only_its_own_partition(*, restarts: bool) -> None:
-    with paged(unloads_keys=True) as scene:
-        scene.ask(0, KEYS, f"SADD large {words(20)}")
-        freeze(scene)
-        if restarts:
-            scene.process(0).kill(power_lost=False)
-            scene.process(0).start()
-            scene.wait_for_rest()
-        scene.ask(0, "FLUSHDB")
-        assert scene.process(0).disk.ranges_deleted_count == 2, "the partitions before and after it"
-        scene.wait_until(lambda: not stored_keys(scene) and not units_count(scene))
-
-
+@pytest.mark.slow
 def test_a_late_flush_keeps_later_writes_that_are_in_the_tables() -> None:
     scene = Scene(nodes=3, directives={"maxmemory": "1mb"})
     scene.ask(0, KEYS)
@@ -65,7 +51,8 @@ def test_a_late_flush_keeps_later_writes_that_are_in_the_tables() -> None:
 def test_a_purge_that_a_crash_has_undone_is_repeated() -> None:
     scene = Scene(nodes=1, directives={"replication-factor": "1", "maxmemory": "1mb"})
     scene.ask(0, KEYS)
-    freeze(scene)
+    scene.node(0).persistence.freeze_soon()
+    scene.run(1.0)
     scene.ask(0, "FLUSHDB", "SET k1 new")
     process = scene.process(0)
     process.kill(power_lost=False)

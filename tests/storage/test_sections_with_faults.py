@@ -15,7 +15,7 @@ from respkv.simulation.copies import held_record
 from respkv.simulation.scenario import Paging, Scenario
 from respkv.simulation.sections_at_rest import check_sections
 from respkv.simulation.small_steps import drawn_sizes
-from respkv.storage.freeze import UNITS_PARTITION, Row
+from respkv.storage.freeze import PARTITIONS_MAX, UNITS_PARTITION, Row
 from respkv.storage.store_unloading import prepare_unloading, unload_keys
 from respkv.versions.records import SET, identity, pack_stamp
 from tests.simulation.scene import Scene, both_ways
@@ -188,6 +188,20 @@ def test_the_rows_of_a_deleted_collection_go_without_further_writes() -> None:
         scene.ask(0, "DEL k")
         assert units_count(scene) > 0
         scene.wait_until(lambda: units_count(scene) == 0, within_s=12.0)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_flush_deletes_all_partitions_as_ranges_but_that_of_a_large_collection(*, restarts: bool) -> None:
+    with paged(unloads_keys=True) as scene:
+        scene.ask(0, f"MSET {words(80)}", f"SADD large {words(20)}")
+        freeze(scene)
+        if restarts:
+            scene.process(0).kill(power_lost=False)
+            scene.process(0).start()
+            scene.wait_for_rest()
+        scene.ask(0, "FLUSHDB")
+        assert scene.process(0).disk.ranges_deleted_count == 2, "the partitions before and after it"
+        scene.wait_until(lambda: not any(scene.process(0).disk.rows(0, PARTITIONS_MAX)) and not units_count(scene))
 
 
 @pytest.mark.parametrize("way", ["second flush", "reload"])
