@@ -18,7 +18,7 @@ from respkv.search import effort, index, segments
 from respkv.search.cluster import building, local_index, queries, slices
 from respkv.simulation.features import Feature
 from respkv.simulation.scenario import Scenario
-from respkv.storage import open_collections, section_cache
+from respkv.storage import load_queue, open_collections, section_cache
 
 SMALL: Final = (
     (local_index, "SLICE_US", 1),
@@ -36,6 +36,8 @@ SMALL_MOVES: Final = ((pace, "MOVE_ROWS", 4), (pace, "SPARING_MOVE_ROWS", 2), (p
 """Small steps for moves. Most seeds with a stock use them."""
 SMALL_BACKUPS: Final = ((large_rows, "WHOLE_BYTES_MAX", 100), (range_merge, "RANGE_BYTES", 60))
 """Small steps for backups. Seeds with paging use them."""
+SMALL_READS: Final = ((load_queue, "PIECE_BYTES", 100), (collection_sync, "SCATTERED_BYTES", 100))
+"""Small steps for background work on cold data. Some seeds with paging use them."""
 PAGING: Final = (
     (sections, "SECTION_BYTES_MAX", "section_bytes"),
     (directory, "UNITS_MAX", "page_units"),
@@ -65,6 +67,7 @@ def drawn_sizes(scenario: Scenario) -> Iterator[None]:
         # So `REMOVALS_MIN` is the limit, whatever `maxmemory` is.
         drawn.append((open_collections, "REMOVALS_SHARE", 1 << 30))
         drawn += SMALL_BACKUPS
+        drawn += SMALL_READS if random.Random(f"read sizes {scenario.seed}").random() < 0.25 else ()
     usual = [(module, name, getattr(module, name)) for module, name, _ in drawn]
     try:
         for module, name, value in drawn:

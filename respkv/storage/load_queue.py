@@ -33,7 +33,8 @@ KEYS_MAX: Final = 100_000
 BYTES_MAX: Final = 64 * 1024 * 1024
 """The queue is also full when this many bytes wait."""
 WINDOW_BYTES: Final = 8 << 20
-PIECE_BYTES: Final = 2 << 20
+PIECE_BYTES = 2 << 20
+"""Not `Final`, so that the simulator can change it in compiled code too."""
 CROWDED_INTERVAL_S: Final = 0.25
 
 

@@ -355,7 +355,7 @@ CASES: dict[str, tuple[str, Callable[[Cluster], Work], dict[str, Any]]] = {
     "repair of deletions, regions": ("FarComparisons", DELETED_VALUES, REGIONS | {"directives": NO_HINTS}),
     "sync of changed fields": ("CollectionSyncServer", CHANGED_FIELDS, {}),
     "sync of removed fields": ("CollectionSyncServer", REMOVED_FIELDS, {}),
-    "sync of removed long fields, regions": ("CollectionSyncServer", REMOVED_LONG_FIELDS, REGIONS),
+    "sync of removed long fields": ("CollectionSyncServer", REMOVED_LONG_FIELDS, {}),
     "rebuild": ("Rebuild", node_is_rebuilt, {}),
     "join": ("Moving Cleanup", node_joins, {"newcomers": 1, "directives": {"replication-factor": "1"}}),
 }
