@@ -321,7 +321,7 @@ NEW_VALUES = catching_up([], large_hash() + long_strings())
 DELETED_VALUES = catching_up(long_strings(), [["DEL", key] for key in LONG_KEYS])
 CHANGED_FIELDS = catching_up(large_hash(), in_commands(lambda some: ["HSET", "{k}", *some], NAMES))
 REMOVED_FIELDS = catching_up(large_hash(), in_commands(lambda some: ["HDEL", "{k}", *some], NAMES[::2]))
-REMOVED_LONG_FIELDS = catching_up(large_hash(LONG_KEYS, LONG), [["HDEL", "{k}", name] for name in LONG_KEYS[1:]])
+REMOVED_LONG_FIELDS = catching_up(large_hash(LONG_KEYS, LONG), [["HDEL", "{k}", name] for name in LONG_KEYS[::2]])
 ALONE: dict[str, Any] = {"nodes": 1}
 
 CASES: dict[str, tuple[str, Callable[[Cluster], Work], dict[str, Any]]] = {
