@@ -38,6 +38,7 @@ from respkv.simulation.searches import Searches
 from respkv.simulation.stock import Stock
 from respkv.simulation.subscribers import Subscribers
 from respkv.simulation.top_keys import TopKeys
+from respkv.simulation.trimmed_sets import TrimmedSets
 from respkv.simulation.unique_keys import SPARE_DATABASE, UniqueKeys
 from respkv.simulation.workload import Workload
 from respkv.simulation.world import World
@@ -87,6 +88,7 @@ class ShortRun:
             self._beside += [kind(world, self._fork()) for kind in (Ledgers, Absence, Operator, Edits, Observer)]
             self._beside += [subscribers, UniqueKeys(world, self._fork(), subscribers)]
             self._beside += [Filters(world), Documents(world), TopKeys(world), RangeRemovals(world)]
+            self._beside.append(TrimmedSets(world))
         self._backups = backups
         self._beside.append(backups)
         world.network.on_wide_frame = self._on_wide_frame
