@@ -15,8 +15,11 @@ SURVEY_SHARE: Final = 0.6
 """While the node surveys its tables. It is not ready before that ends, and writes add rows that it has to read."""
 PAYOFF: Final = 3
 """Other time counts this many times. So even during a survey, clients can use two thirds of the loop without a debt."""
+BURST_S: Final = 0.3
+"""The debt for this much time of clients is never paid. So a burst of requests is not interrupted, and a turn during
+which the process had to wait for a processor is not taken for saturation."""
 CLIENTS_S_MIN: Final = 0.01
-"""Clients can have the whole loop for this long, so that a burst of requests is not interrupted."""
+"""Clients have the loop for at least this long between two payments."""
 OWED_S_MAX: Final = 0.2
 """No request or heartbeat waits longer for background turns."""
 STALL_S: Final = 1.0
@@ -39,8 +42,12 @@ class LoopShare:
         ratio = share / (1 - share)
         other_s, self._noted_at = max(now - self._noted_at - clients_s, 0.0), now
         owed_s = max(self._owed_s - PAYOFF * other_s, 0.0) + ratio * clients_s
-        if owed_s < ratio * CLIENTS_S_MIN:
+        if owed_s < ratio * (BURST_S + CLIENTS_S_MIN):
             self._owed_s = owed_s
             return 0.0
-        self._owed_s = 0.0
-        return min(owed_s, OWED_S_MAX) if clients_s < STALL_S else 0.0
+        self._owed_s = ratio * BURST_S
+        return min(owed_s - self._owed_s, OWED_S_MAX) if clients_s < STALL_S else 0.0
+
+    def paid(self, now: float) -> None:
+        """Note that the background turns for the last result of `take` have ended."""
+        self._noted_at = now

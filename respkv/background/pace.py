@@ -198,11 +198,6 @@ class Background:
         if self.pace().is_sparing and now - began < REST_PATIENCE_S and not self._turn.is_background:
             yield Rest(now + min(PAUSE_RATIO * (now - began), PAUSE_S_MAX))
 
-    def rest_for(self, seconds: float) -> Generator[Rest, None, None]:
-        """Pause after a step of work that chooses its own pace."""
-        self.has_worked = True
-        yield Rest(self._turn.now + seconds)
-
     def rest(self, size: int, *, since: float, is_prompt: bool = True, sharers: int = 1) -> Generator[Rest, None, None]:
         """Pause after a piece of work, as `pause_s` says."""
         yield Rest(self._turn.now + self.pause_s(size, since, is_prompt=is_prompt, sharers=sharers))

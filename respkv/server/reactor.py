@@ -117,6 +117,7 @@ class Reactor:
             if owed_s > 0:
                 await self._run_background(until=ended + owed_s)
                 ended = _monotonic()
+                share.paid(ended)
             if ready_since >= collect_at:
                 self._collector.tick(ready_since)
                 collect_at = self._collector.due

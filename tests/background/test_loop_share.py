@@ -22,10 +22,11 @@ IsDone = Callable[[], bool]
 
 def background_ratio(*, clients_s: float, idle_s: float, is_surveying: bool) -> float:
     share, now, given_s = LoopShare(), 0.0, 0.0
-    for _ in range(2000):
+    for _ in range(50_000):
         now += idle_s + clients_s
         owed_s = share.take(now, clients_s=clients_s, is_surveying=is_surveying)
         now, given_s = now + owed_s, given_s + owed_s
+        share.paid(now)
     return given_s / now
 
 
@@ -41,8 +42,8 @@ def test_clients_that_leave_some_time_free_are_never_held_up(is_surveying, idle_
     assert background_ratio(clients_s=0.001, idle_s=idle_s, is_surveying=is_surveying) == 0
 
 
-@pytest.mark.parametrize(("clients_s", "owed_s"), [(0.5, OWED_S_MAX), (5.0, 0.0)])
-def test_sockets_are_read_soon_after_a_long_turn(clients_s, owed_s):
+@pytest.mark.parametrize(("clients_s", "owed_s"), [(0.1, 0.0), (0.5, OWED_S_MAX), (5.0, 0.0)])
+def test_a_single_long_turn_holds_up_the_sockets_briefly_or_not_at_all(clients_s, owed_s):
     assert LoopShare().take(10.0, clients_s=clients_s, is_surveying=True) == owed_s
 
 
@@ -67,6 +68,7 @@ def saturate(world: World, is_done: IsDone, *, within_s: float) -> bool:
             process.turn(is_background=True)
             process.arrivals[:0] = unread
             spend(STEP_S)
+        share.paid(world.now)
     return is_done()
 
 
@@ -147,10 +149,10 @@ def anti_entropy() -> tuple[World, IsDone]:
 @pytest.mark.parametrize(
     ("begin", "within_s"),
     [
-        # One step after each turn of the clients would take five times as long, or more.
-        (survey, 0.6),
-        (expiry, 0.4),
-        (indexing, 0.6),
+        # One step after each turn of the clients would take twice as long, or more.
+        (survey, 1),
+        (expiry, 0.8),
+        (indexing, 1),
         # These wait for a load, a peer or a timer after each step, and so for the next turn of the clients.
         (reloading, 10),
         (reaping, 20),

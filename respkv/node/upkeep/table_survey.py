@@ -23,8 +23,6 @@ from respkv.transport.steps import Result, Step, Steps
 ROWS_PER_STEP: Final = 2000
 SPARING_ROWS_PER_STEP: Final = 250
 """While there are clients. Such a step takes about a millisecond."""
-SPARING_PAUSE_S: Final = 0.0015
-"""From the arrival of such rows to the next scan. Other work pauses longer, but readiness waits for this."""
 
 
 class TableSurvey:
@@ -62,23 +60,21 @@ class TableSurvey:
     def info(self) -> dict[str, int]:
         return {"survey_percent_left": self.percent_left(), "surveying_since_start": int(self.is_first)}
 
-    def _is_sparing(self) -> bool:
-        return self._local.background.pace().is_sparing and not self._local.turn.is_background
-
     def _run(self) -> Steps:
         local, unread = self._local, self._residency.unread
         while unread:
             # The last partitions are those of databases that are together. They are often small.
             partition = next(reversed(unread))
             cursor = unread[partition]
-            rows_max = SPARING_ROWS_PER_STEP if self._is_sparing() else ROWS_PER_STEP
+            is_sparing = local.background.pace().is_sparing and not local.turn.is_background
+            rows_max = SPARING_ROWS_PER_STEP if is_sparing else ROWS_PER_STEP
             rows, next_hash = yield from local.rows.fetch_tables(partition, cursor, rows_max)
             # A flush may have ended the survey of this partition, or begun it again.
             if unread.get(partition) == cursor:
                 store_loading.survey(local.store, partition, rows, next_hash, memory_bytes_max=self._limit.bytes_max())
                 self._rows_count += len(rows)
             if rows:
-                yield from local.background.rest_for(SPARING_PAUSE_S if self._is_sparing() else 0.0)
+                yield from local.background.step()
         if self.is_first:
             self.is_first = False
             text = f"has read the other {self._rows_count} rows of its tables in {local.turn.now - self._began:.1f} s"
