@@ -75,7 +75,7 @@ def test_a_late_sweep_deletes_all_expired_keys_that_it_reads() -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(sweep_pace, "ROWS_PER_CYCLE_MAX", LOWEST_RATE // 10)
         patch.setattr(expiry, "LEAD_MS", 0)
-        with keys_on_disk(3000, lambda number: number / 20, places=150) as (scene, _):
+        with keys_on_disk(3000, lambda number: number / 20, places=40) as (scene, _):
             for second in range(10, 121, 10):
                 scene.run(10.0)
                 assert 20 * second - scene.node(0).statistics.expired_keys <= 3000 // expiry.URGENT_SHARE
