@@ -261,6 +261,14 @@ class KeyChanges:
         clock.last += 1
         return stamped(clock.last, self.local_actor.actor)
 
+    def keep_only(self, key: bytes, kind: int, ranks: list[tuple[int, int]]) -> None:
+        """Replace a part that is open for writing with some ranges of it (see `Collection.keep_only`)."""
+        partition = self.partition(key)
+        collection = self.store.open(partition, key)
+        collection.keep_only(kind, ranks)
+        # `end` cannot tell from the former part that the key may be empty now.
+        self._changed.append((partition, key, collection))
+
     # --- after commands
 
     def end(self) -> None:

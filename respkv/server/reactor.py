@@ -40,6 +40,8 @@ TASKS_WAIT_S: Final = 0.02
 """A busy node lets other tasks run after this time. Results from the disk and from threads never wait.
 
 One round of trio takes as long as several requests, because its code has left the processor's cache by then."""
+UNANNOUNCED_S_MAX: Final = 0.06
+"""Peers are told that this node is busy before longer background work, or they would count the wait as a stall."""
 # Compiled code finds a constant without a dictionary.
 _monotonic: Final = time.monotonic
 _time_ns: Final = time.time_ns
@@ -109,6 +111,8 @@ class Reactor:
                 # Scanned rows get a turn of their own, so that their time is not taken for that of clients.
                 if events and sockets.arrivals:
                     self._turn(ready_since, is_background=True)
+                    if self.exit_code is not None:
+                        break
                 began = _monotonic()
             sockets.serve(events)
             has_served = self._turn(ready_since)
@@ -124,7 +128,9 @@ class Reactor:
 
     async def _run_background(self, *, until: float) -> None:
         """Run background turns, and the scans that they wait for, until some time or until nothing is due."""
-        sockets, node = self.sockets, self.sockets.node
+        sockets, node, now = self.sockets, self.sockets.node, _monotonic()
+        if until - now > UNANNOUNCED_S_MAX and (node.rows.scanned or node.has_background_work(now)):
+            self._send_busy()
         while self.exit_code is None and (now := _monotonic()) < until:
             if sockets.arrivals or node.has_background_work(now):
                 self._turn(now, is_background=True, is_owed=True)

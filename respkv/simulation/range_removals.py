@@ -218,8 +218,9 @@ class RangeRemovals(Programs):
         if not (is_fresh(world, removal) or (is_calm and removal.reply == len(played.in_range()))):
             return
         written = {name for name, write in played.writes if write.outcome is not Outcome.REFUSED}
-        if removal.reply != len(played.in_range()) and self._is_kept(played, played.fill):
-            yield f"the reply is not {len(played.in_range())}"
+        counts = range(len(set(played.in_range()) - written), len(played.in_range()) + 1)
+        if removal.reply not in counts and self._is_kept(played, played.fill):
+            yield f"the reply is not from {counts[0]} to {counts[-1]}"
         if may_be_lost(world, removal):
             return
         seen = {"at rest": found}

@@ -109,8 +109,26 @@ def test_a_key_that_was_written_anew_keeps_its_members(ending: str) -> None:
     other = client_at(world, "leader")
     assert other.ask(ending, "ZADD {k}z 399 m399").endswith(b":1\r\n")
     assert not client.output
-    assert client.replies(1) == b":300\r\n"
+    assert 100 <= int(client.replies(1)[1:]) < REMOVED
     assert other("ZRANGE", "{k}z", 0, -1) == [b"m399"]
+
+
+def test_two_removals_count_each_member_once() -> None:
+    world = filled()
+    clients = [client_at(world, "replica"), client_at(world, "leader")]
+    for client in clients:
+        client.post(REMOVAL)
+    assert sum(int(client.replies(1)[1:]) for client in clients) == REMOVED
+
+
+def test_a_pipeline_that_never_drains_keeps_no_finished_removals() -> None:
+    world = filled(4, maxmemory="100mb")
+    client = client_at(world, "other")
+    session = world.nodes[client.index].clients[client.client_id]
+    client.post(*[f"ZREMRANGEBYRANK {{k}}{number} 0 1" for number in range(600)])
+    assert world.run_until(lambda: session._removals)
+    assert not world.run_until(lambda: len(session._removals) > len(session.pending), within_s=0.2)
+    assert client.replies(600) == b":0\r\n" * 600
 
 
 def test_an_error_says_that_a_part_was_removed() -> None:

@@ -79,3 +79,10 @@ def test_a_set_that_does_not_fit_loses_receipts_only_if_no_other_leader_is_expec
     assert TOO_LARGE.encode() in first("ZREMRANGEBYRANK", "k", "0", "-2")
     first.db.rules.resets.expects_other_leaders = lambda: False
     assert first.do("ZREMRANGEBYRANK k 0 -2", "ZRANGE k 0 -1") == [b"39", b"m39"]
+
+
+def test_a_set_that_keeps_nothing_is_gone_for_the_next_command_of_its_batch() -> None:
+    peer = Peer(1)
+    peer.do(*[f"ZADD k {at} {name}" for at, name in enumerate(NAMES)])
+    replies = peer.do("ZADD k 1 x", "ZREMRANGEBYSCORE k -inf +inf", "EXISTS k", "RPUSH k a")
+    assert replies == [b"1", b"41", b"0", b"1"]

@@ -312,7 +312,7 @@ def _keep_rest(db: Keyspace, key: bytes, members: SortedSet, *, start: int, end:
     if not _may_omit_receipts(db, key, members, removed_count=end - start):
         return False
     db.write(key, SORTED_SET_KIND)
-    db.collection(key).keep_only(SORTED_SET_KIND.code, kept)
+    db.keep_only(key, SORTED_SET_KIND.code, kept)
     return True
 
 

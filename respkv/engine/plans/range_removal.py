@@ -6,7 +6,8 @@ it is not for transactions, scripts or linearizable databases.
 
 Rule 1: A slice removes only members that were not written after the range was fixed. So it may be repeated, also on
 another leader, and the key needs no reservation.
-Rule 2: The reply is the length of the fixed range. It leaves when the last slice has its quorum.
+Rule 2: The reply counts what the slices have removed, so two removals never count the same member. If the reply of a
+slice was lost, it is the length of the fixed range. It leaves when the last slice has its quorum.
 Rule 3: The caller holds the later commands of the connection until then (see `Session.hold_for_slices`).
 Rule 4: The leader never sends more than its refusal unasked, because the client's node may run a release without
 slices. If the leader runs such a release, the client gets that refusal.
@@ -42,6 +43,7 @@ def remove_in_slices(context: Context, command: Command, words: list[bytes], *, 
     length, first, last, seen = blobs_in(reply)
     turn, pause, event = context.turn, context.pause, command.shown_name.encode()
     removed_count, has_effect, give_up_at = 0, False, math.inf
+    is_count_known = True
     while first:
         # This takes at least until the next turn, so other clients are served even if no slice needs another node.
         yield Until(lambda: not pause.holds(command, None), math.inf)
@@ -51,7 +53,8 @@ def remove_in_slices(context: Context, command: Command, words: list[bytes], *, 
             count, first = blobs_in(reply)
             removed_count, has_effect, give_up_at = removed_count + int(count), True, math.inf
             continue
-        has_effect = has_effect or may_have_effect(reply)
+        if may_have_effect(reply):
+            has_effect, is_count_known = True, False
         if not has_effect:
             return refusal if reply == NOT_KNOWN else bytes(reply)
         give_up_at = min(give_up_at, sent_at + PATIENCE_TIMEOUTS * context.coordinator.request_timeout_s)
@@ -59,4 +62,4 @@ def remove_in_slices(context: Context, command: Command, words: list[bytes], *, 
             progress = b"; at least %d of the %b members of the range were removed\r\n" % (removed_count, length)
             return in_part(reply).rstrip(b"\r\n") + progress
         yield Pause(turn.now + RETRY_S)
-    return integer(int(length))
+    return integer(removed_count if is_count_known else int(length))

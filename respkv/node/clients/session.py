@@ -135,8 +135,8 @@ class Session(ScheduledClient):
         """Set while the barrier consists of transactions that others may join."""
         self._blocked: ReplySlot | None = None
         """The slot of a pending command like BLPOP."""
-        self._removals: list[ReplySlot] = []
-        """The slots of the removals that may go on in slices (rule 6)."""
+        self._removals: dict[int, ReplySlot] = {}
+        """By their ids, the pending slots of the removals that may go on in slices (rule 6)."""
         self._is_running = False
         """Whether a command runs on the general path, and its reply has no place yet."""
         self._own_messages: list[bytes] = []
@@ -693,12 +693,12 @@ class Session(ScheduledClient):
 
     def hold_for_slices(self, key: bytes, reply_slot: ReplySlot) -> bool:
         """Let later commands wait for a pending removal. Returns False if it must not go on in slices (rule 6)."""
-        if any(each is reply_slot for each in self._removals):
+        if id(reply_slot) in self._removals:
             return True
         if self.is_admitted or is_linearizable(key) or not self.pending or self.pending[-1] is not reply_slot:
             return False
         self.busy[key] = ONE_COMMAND
-        self._removals.append(reply_slot)
+        self._removals[id(reply_slot)] = reply_slot
         return True
 
     def _wait_for(self, command: Command, reply_slot: list[Any], users: dict[bytes, str]) -> None:
@@ -780,7 +780,9 @@ class Session(ScheduledClient):
         """Send the replies that have arrived, up to the first that has not, and go on with the backlog."""
         pending, out = self.pending, self.out
         while pending and (reply := pending[0][0]) is not None:
-            pending.popleft()
+            reply_slot = pending.popleft()
+            if self._removals:
+                self._removals.pop(id(reply_slot), None)
             if self.mode.closes_on_timeout and (start := self._close_for(reply)) >= 0:
                 reply, self._is_cut = reply[:start], True
                 pending.clear()
