@@ -11,9 +11,9 @@ from __future__ import annotations
 from typing import Final
 
 USUAL_SHARE: Final = 0.1
-SURVEY_SHARE: Final = 0.6
+SURVEY_SHARE: Final = 0.65
 """While the node surveys its tables. It is not ready before that ends, and writes add rows that it has to read."""
-PAYOFF: Final = 3
+PAYOFF: Final = 4
 """Other time counts this many times. So even during a survey, clients can use two thirds of the loop without a debt."""
 BURST_S: Final = 0.3
 """The debt for this much time of clients is never paid. So a burst of requests is not interrupted, and a turn during

@@ -10,8 +10,8 @@ about one second. One request in a hundred may be slow, as with any 99th percent
 work can spend.
 
 A *move* is work that an operator waits for: a copy, a cleanup, or a comparison with a node that lacks data. Beside a
-single client the common rate falls to its minimum, at which moves would take hours. So they may always use a fifth of
-the event loop, up to `handoff-rate-max`. Their steps are short, because a request can arrive during each of them.
+single client the common rate falls to its minimum, at which moves would take hours. So they may always use a quarter
+of the event loop, up to `handoff-rate-max`. Their steps are short, because a request can arrive during each of them.
 
 Client writes keep creating work for expiry and reaping, so that work cannot always give way to clients. `Arrears`
 decides when it has to speed up.
@@ -40,7 +40,7 @@ WORK_PIECE_BYTES: Final = 256 * 1024
 ROW_COST_BYTES: Final = 400
 """Copying or deleting a row takes as much processor time as sending this many bytes, besides those of the row."""
 PAUSE_RATIO, PAUSE_S_MAX = 4, 0.005
-MOVE_SHARE: Final = 5
+MOVE_SHARE: Final = 4
 """Moves may use one part in this many of the event loop, whatever the common rate is."""
 MOVE_ROWS, SPARING_MOVE_ROWS = 500, 100
 """How many rows a step of a move has without clients, and with them. The latter take less than a millisecond."""
@@ -190,12 +190,15 @@ class Background:
         self.has_worked = False
         """Whether any background work ran since the last beat."""
 
-    def step(self) -> Generator[Rest, None, None]:
+    def step(self, *, is_urgent: bool = False) -> Generator[Rest, None, None]:
+        """Wait for an idle turn, and pause beside clients. Urgent work takes all idle turns instead."""
         began = self._turn.now
         self.has_worked = True
         yield Rest(began)
         now = self._turn.now
-        if self.pace().is_sparing and now - began < REST_PATIENCE_S and not self._turn.is_background:
+        if is_urgent or self._turn.is_background:
+            return
+        if self.pace().is_sparing and now - began < REST_PATIENCE_S:
             yield Rest(now + min(PAUSE_RATIO * (now - began), PAUSE_S_MAX))
 
     def rest(self, size: int, *, since: float, is_prompt: bool = True, sharers: int = 1) -> Generator[Rest, None, None]:

@@ -180,3 +180,15 @@ def test_nothing_times_out_while_the_sockets_are_unread():
     assert found == []
     world.processes[0].turn()
     assert found == [False]
+
+
+@pytest.mark.parametrize(("is_urgent", "rests_count"), [(False, 2), (True, 1)])
+def test_only_urgent_work_does_not_pause_beside_clients(is_urgent, rests_count):
+    world = World(1)
+    client = world.connect()
+    for _ in range(15):
+        client("SET", "k", "v")
+        world.run(0.1)
+    background = world.nodes[0].background
+    assert background.pace().is_sparing
+    assert len(list(background.step(is_urgent=is_urgent))) == rests_count

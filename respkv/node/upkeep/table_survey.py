@@ -74,7 +74,8 @@ class TableSurvey:
                 store_loading.survey(local.store, partition, rows, next_hash, memory_bytes_max=self._limit.bytes_max())
                 self._rows_count += len(rows)
             if rows:
-                yield from local.background.step()
+                # The node is not ready before its first survey has ended.
+                yield from local.background.step(is_urgent=self.is_first)
         if self.is_first:
             self.is_first = False
             text = f"has read the other {self._rows_count} rows of its tables in {local.turn.now - self._began:.1f} s"

@@ -460,7 +460,8 @@ class TransferServer:
                 continue
             # A step ends when it is half full, so that the next read does not double it.
             if len(pairs) - stepped >= step_rows or 2 * (size - stepped_bytes) >= step_bytes:
-                yield from local.background.rest_in_move(_cost_bytes(pairs[stepped:]), since=began, is_limited=False)
+                cost_bytes = _cost_bytes(pairs[stepped:])
+                yield from local.background.rest_in_move(cost_bytes, since=began, is_limited=False, takes_turns=True)
                 stepped, stepped_bytes, began = len(pairs), size, local.turn.now
             # Rows that do not fit into the answer would be read twice.
             fitting = _rows_like(len(pairs) >> 1, size, bytes_max=min(bytes_max - size, step_bytes))
