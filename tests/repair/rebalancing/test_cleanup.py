@@ -28,8 +28,8 @@ def test_everything_is_sent_although_some_keys_vanish_meanwhile() -> None:
     assert msgspec.msgpack.decode(asked.argument)[0] == b"stays"
 
 
-@pytest.mark.parametrize(("took_s", "period_s"), [(0.001, 0.005), (1.0, 5 * 100 * DROP_COST_BYTES / SLOWEST_STEP_RATE)])
-def test_deleting_small_copies_leaves_four_fifths_of_the_time_to_clients(took_s: float, period_s: float) -> None:
+@pytest.mark.parametrize(("took_s", "period_s"), [(0.001, 0.004), (1.0, 4 * 100 * DROP_COST_BYTES / SLOWEST_STEP_RATE)])
+def test_deleting_small_copies_leaves_three_quarters_of_the_time_to_clients(took_s: float, period_s: float) -> None:
     """The wait for the holder is no work. A step that seems very slow has waited, too, so its pause is limited."""
     node = World().nodes[0]
     node.membership.publish(PACE, node.settings.handoff_rate_min)
