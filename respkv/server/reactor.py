@@ -111,7 +111,7 @@ class Reactor:
                 # Scanned rows get a turn of their own, so that their time is not taken for that of clients.
                 if events and sockets.arrivals:
                     self._turn(ready_since, is_background=True)
-                    if self.exit_code is not None:
+                    if self._has_stopped():
                         break
                 began = _monotonic()
             sockets.serve(events)
@@ -138,6 +138,9 @@ class Reactor:
                 return
             if node.rows.scanned:
                 await trio.lowlevel.checkpoint()
+
+    def _has_stopped(self) -> bool:
+        return self.exit_code is not None
 
     def is_in_node(self) -> bool:
         return self._is_in_node
