@@ -79,6 +79,35 @@ def test_a_start_that_reaches_nobody_leaves_no_trace(tmp_path, quorum):
     assert members.accepted("app", "first second") == ["second"] * 3
 
 
+@pytest.mark.slow_cases
+@pytest.mark.parametrize(
+    "after",
+    ["w one; user app on >second; requirepass other", "w all; user app on >first"],
+    ids=["the same file", "the former file"],
+)
+@pytest.mark.parametrize(
+    ("command", "name", "expected"),
+    [("CONFIG SET w 2", "write-quorum", "2"), ("ACL SETUSER app resetpass >third", "app", "third")],
+)
+def test_a_restart_undoes_no_command_on_a_node_whose_edit_has_reached_nobody(tmp_path, after, command, name, expected):
+    members = Members(tmp_path, f"{ADMIN}; w all; user app on >first")
+    members.start(2, f"{ADMIN}; w one; user app on >second; requirepass other", is_cut_off=True)
+    # The files return to the dictionary in the order in which they are saved.
+    files = members.processes[2].files
+    before = {each: files.pop(each) for each in (LAST_START_FILE, SHARED_CONFIG_FILE)}
+    members.order(2, command)
+    saved = [each for each in files if each in before]
+    members.processes[2].files = before | files
+    members.start(2, f"{ADMIN}; {after}")
+    if name == "app":
+        assert members.accepted("app", "first second third") == [expected] * 3
+    else:
+        assert members.value(name) == expected
+    if "other" not in after:
+        assert members.accepted("default", "other") == ["*"] * 3
+    assert saved == [LAST_START_FILE, SHARED_CONFIG_FILE], "a crash between the two would undo the command"
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "set_to", "after", "expected", "said"),

@@ -22,6 +22,7 @@ from respkv.commands.server.revoking import cluster_user
 from respkv.config import baseline, origins
 from respkv.config.conf_lines import PASSWORD, USER
 from respkv.config.last_start import LAST_START_FILE, Edit
+from respkv.config.shared_config import SharedConfig
 from respkv.coordinator.rpc import is_error
 from respkv.engine.context import Context
 from respkv.engine.users import DEFAULT, User, read_user
@@ -87,6 +88,18 @@ class Polling:
             self._record_start()
         self._compare()
         self.ask_soon()
+
+    def save_ended_proposals(self, config: SharedConfig) -> None:
+        """Save a start that has met no member yet, if the next shared config ends one of its proposals.
+
+        Otherwise the next start would find the line edited again, and undo the command that has ended the proposal.
+        Call this before the config is saved, so that a crash cannot leave the config without the start.
+        """
+        context, last = self._context, self._context.last_start
+        if not context.conf_lines.is_recorded and any(
+            last.proposal(line, self._cluster.config) and not last.proposal(line, config) for line in last.edits
+        ):
+            context.turn.save(LAST_START_FILE, last.encode())
 
     def _record_start(self) -> None:
         context = self._context
