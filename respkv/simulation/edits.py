@@ -4,7 +4,8 @@ Both change shared directives, so their changes can conflict. The rules below ar
 
 Rule 1: In the end all nodes have the same value of a directive.
 Rule 2: An edit replaces the value that its node had saved. With `edit-quorum majority`, that is checked for an edit of
-all files, and the file of one of several members must change nothing.
+all files, and the file of one of several members must change nothing. Once the members have agreed on the line, the
+last nodes of a rollout propose nothing, so a CONFIG SET during the rollout may stay.
 Rule 3: CONFIG SET replaces all earlier values, and all edits of them, however late those are made.
 """
 
@@ -18,7 +19,8 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from respkv.cluster.state import SHARED_CONFIG_FILE
-from respkv.config import shared_config
+from respkv.config import baseline, shared_config
+from respkv.config.shared_config import SharedConfig
 from respkv.simulation.features import Feature
 from respkv.simulation.history import NEVER, Outcome
 from respkv.simulation.process import Process
@@ -48,6 +50,8 @@ class _Change(NamedTuple):
     """How many nodes have read it from their files. 0 for a command."""
     saved: str | None = None
     """For an edit: the value that the last of these nodes had saved, if that is known."""
+    was_agreed: bool = False
+    """For an edit: whether that node had also saved that the members had agreed on the line."""
 
 
 class Edits(Programs):
@@ -74,20 +78,22 @@ class Edits(Programs):
                 continue
             is_rollout = self._needs_majority and rng.random() < ROLLOUT_RATIO
             (name, value), began = self._draw(), world.schedule.now
-            readers, saved = [], None
+            readers, config = [], None
             for process in rng.sample(exposed, len(exposed) if is_rollout else 1):
                 incarnation = process.incarnation
-                saved = yield from self._restart_with_line(process, name, value)
+                config = yield from self._restart_with_line(process, name, value)
                 # A machine that has died for ever reads no edit.
                 readers += [process] if process.incarnation != incarnation else []
                 if world.schedule.now >= self.end:
                     break
             if readers:
                 world.effects.note(Feature.EDITS, world.schedule.now)
-                self._changes[name].append(_Change(value, began, world.schedule.now, len(readers), saved))
+                saved = config.settings.get(name) if config else None
+                was_agreed = config is not None and baseline.matches(config, name, value.encode())
+                self._changes[name].append(_Change(value, began, world.schedule.now, len(readers), saved, was_agreed))
 
-    def _restart_with_line(self, process: Process, name: str, value: str) -> Generator[Wait, None, str | None]:
-        """Return the value that the node had saved, if that is known."""
+    def _restart_with_line(self, process: Process, name: str, value: str) -> Generator[Wait, None, SharedConfig | None]:
+        """Return the shared config that the node had saved, if that is known."""
         world, incarnation, down_s = self.world, process.incarnation, self.rng.uniform(*DOWN_S)
         process.edits[name] = value
         world.trace.note(f"the file of n{process.index} gets the line `{name} {value}`")
@@ -100,7 +106,7 @@ class Edits(Programs):
         saved = None
         while process.incarnation == incarnation and not process.is_lost:
             if process.node is None and (file := process.disk.files.get(SHARED_CONFIG_FILE)):
-                saved = shared_config.decode(file).settings.get(name)
+                saved = shared_config.decode(file)
             yield DOWN_S[0]
         return saved
 
@@ -124,6 +130,10 @@ class Edits(Programs):
         scenario = self.world.scenario
         if scenario.leavers or scenario.leaving or scenario.lost or scenario.replaced is not None:
             # Its node may be gone before another member has answered.
+            return False
+        if edit.was_agreed and any(
+            each.value == edit.saved and not each.readers_count and each.ended > edit.began for each in changes
+        ):
             return False
         is_last = edit is [each for each in changes if each.readers_count][-1]
         return not self._needs_majority or (is_last and edit.readers_count == scenario.nodes)

@@ -8,7 +8,8 @@ its database has changed between available and linearizable meanwhile, or has go
 Rule 2: a refused command has written no key, and has caused no keyspace event.
 Rule 3: a value that moves to another key is in at least one of the two.
 Rule 4: a cluster at rest can change its ring.
-Rule 5: the first three rules also hold in a cut, for the keys that were acknowledged before it. Flushed keys are gone.
+Rule 5: the first three rules also hold in a cut, for the keys that were acknowledged before it. Flushed keys are gone,
+unless the cut lacks all nodes that had to confirm the flush: in an available database, FLUSHDB needs no quorum.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from typing import Final
 
 from respkv.cluster.state import FLUSH_LEAD_MS
 from respkv.databases import DATABASES
+from respkv.ids import NodeId
 from respkv.simulation.cut_promises import is_fresh
 from respkv.simulation.cuts import Snapshot
 from respkv.simulation.faults import Faults
@@ -84,8 +86,8 @@ class UniqueKeys(Programs):
         self._expected: dict[bytes, _Expected] = {}
         self._refused: dict[Place, Request] = {}
         self._removed: list[_Expected] = []
-        self._flushed: dict[Place, Request] = {}
-        """The keys that a FLUSHDB has surely removed."""
+        self._flushed: dict[Place, tuple[Request, frozenset[NodeId]]] = {}
+        """The keys that a FLUSHDB has surely removed, each with the nodes that had to confirm it."""
 
     def programs(self) -> list[Program]:
         return [self._run_all()]
@@ -205,16 +207,30 @@ class UniqueKeys(Programs):
 
     def _flush(self, database: int, keys: list[bytes]) -> Program:
         self._aim_fault()
+        before = self._confirming_nodes(database)
         for flush in (yield from self.call(database, [[b"FLUSHDB"]])):
+            views = [each[flush.node] for each in (before, self._confirming_nodes(database)) if flush.node in each]
             for key in self._expected.keys() & keys:
                 self._expected[key].refusals.append(flush)
                 is_earlier = self._expected[key].write.replied + self.world.skew_s() + SAME_MOMENT_S < flush.invoked
                 if flush.outcome is Outcome.DONE and is_earlier:
-                    self._flushed[database, key] = flush
+                    self._flushed[database, key] = flush, frozenset.intersection(*views)
                 if flush.outcome is not Outcome.REFUSED:
                     self._expect_until(key, flush.invoked)
         # A flush also removes what slower clocks stamp a moment later.
         yield self.world.skew_s() + FLUSH_LEAD_MS / 1000 + SAME_MOMENT_S
+
+    def _confirming_nodes(self, database: int) -> dict[int, frozenset[NodeId]]:
+        """Return for each running node which nodes would have to confirm its FLUSHDB.
+
+        In a linearizable database all members stand for the majority, which no cut lacks.
+        """
+        return {
+            process.index: frozenset(node.cluster.members)
+            if database in node.cluster.ring.linearizable
+            else node.live.near()
+            for process, node in self.world.nodes()
+        }
 
     def _delete(self, database: int, keys: list[bytes]) -> Program:
         """Delete keys once all have been read back.
@@ -262,8 +278,9 @@ class UniqueKeys(Programs):
             yield f"{snapshot} has {place}, which a refused command has written: {self._refused[place]}"
         if not is_fresh(world, snapshot):
             return
-        for place, flush in self._flushed.items():
-            if place in snapshot.values and flush.replied < snapshot.began and not may_be_lost(world, flush):
+        for place, (flush, confirming) in self._flushed.items():
+            is_due = flush.replied < snapshot.began and not confirming.issubset(snapshot.cut.missing)
+            if place in snapshot.values and is_due and not may_be_lost(world, flush):
                 yield f"{snapshot} has {place}, which was flushed: {flush}"
         for expected in [*self._expected.values(), *self._removed]:
             is_due = expected.write.replied < snapshot.began and snapshot.ended < expected.until

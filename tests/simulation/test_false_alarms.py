@@ -9,11 +9,15 @@ import pytest
 
 from respkv.databases import SPREAD, stored
 from respkv.simulation import promises, verdict
+from respkv.simulation.backups import Backups
 from respkv.simulation.copies import check_surveys, comparable
+from respkv.simulation.edits import Edits, _Change
 from respkv.simulation.elements import check_elements
 from respkv.simulation.faults import Faults
 from respkv.simulation.history import Request
 from respkv.simulation.scenario import Scenario
+from respkv.simulation.subscribers import Subscribers
+from respkv.simulation.unique_keys import UniqueKeys
 from respkv.simulation.world import World
 from respkv.versions import records
 from tests.simulation.scene import Scene
@@ -156,3 +160,38 @@ def test_the_checks_allow_that_earlier_writes_die_with_the_only_machine_of_their
     world.processes[3].lose()
     write = Request(0, 0, 0, 0, [b"SET", b"k", b"v"], invoked, region=region)
     assert promises.may_be_lost(world, write) == may_lose
+
+
+@pytest.mark.parametrize(
+    ("sent_s", "was_agreed", "expected"), [(3, True, {"200", "202"}), (3, False, {"200"}), (1, True, {"200"})]
+)
+def test_a_command_may_outlast_a_rollout_only_if_the_members_had_agreed_on_the_line(sent_s, was_agreed, expected):
+    edits = Edits(World(Scenario(seed=1, nodes=3, directives={"edit-quorum": "majority"})), random.Random(1))
+    edits._changes["max-siblings"] = [
+        _Change("202", began=sent_s, ended=sent_s + 0.1),
+        _Change("200", began=2, ended=7, readers_count=3, saved="202", was_agreed=was_agreed),
+    ]
+    assert edits._possible_values("max-siblings") == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_partitioned", [True, False])
+def test_a_backup_may_lack_a_flush_only_if_its_nodes_did_not_have_to_confirm_it(is_partitioned):
+    scene = Scene(nodes=3, directives={"sloppy-quorum": "no"})
+    world, pairs = scene.world, [(one, other) for one in range(3) for other in range(3) if one != other]
+    keys = UniqueKeys(world, random.Random(1), Subscribers(world, random.Random(1)))
+    keys._join([keys._write(0, b"U1", [[b"SET", b"U1", b"1"]])], lambda: None)
+    scene.run(1.0)
+    earlier = Backups(world).back_up(scene.process(0))
+    scene.cut(*pairs * is_partitioned)
+    scene.run(10.0)
+    keys._join([keys._flush(0, [b"U1"])], lambda: None)
+    scene.run(1.0)
+    ((flush, _),) = keys._flushed.values()
+    scene.process(flush.node).kill()
+    scene.mend(*pairs * is_partitioned)
+    scene.run(10.0)
+    snapshot = Backups(world).back_up(scene.process((flush.node + 1) % 3))
+    assert (len(snapshot.cut.missing), (0, b"U1") in snapshot.values) == (1, is_partitioned)
+    snapshot.values = earlier.values
+    assert len(list(keys.check_cut(snapshot))) == (not is_partitioned)
