@@ -12,6 +12,7 @@ from respkv.cluster.state import SHARED_CONFIG_FILE
 from respkv.config import shared_config
 from respkv.config.last_start import LAST_START_FILE
 from respkv.errors import ConfigurationError
+from respkv.node import turns
 from tests.support.members import ADMIN, Members
 from tools.generate_conf import CONF
 
@@ -106,6 +107,24 @@ def test_a_restart_undoes_no_command_on_a_node_whose_edit_has_reached_nobody(tmp
     if "other" not in after:
         assert members.accepted("default", "other") == ["*"] * 3
     assert saved == [LAST_START_FILE, SHARED_CONFIG_FILE], "a crash between the two would undo the command"
+
+
+@pytest.mark.slow
+def test_a_crash_after_saving_a_missed_command_does_not_let_an_older_edit_undo_it(tmp_path):
+    members = Members(tmp_path, "w all")
+    members.start(2, "w one", is_cut_off=True)
+    members.run(10.0)
+    members.order(0, "CONFIG SET w 2")
+    process, peer = members.processes[2], members.processes[0]
+    before, process.files = process.files, {}
+    process.arrivals.append((turns.PEER_OPENED, peer.address.node))
+    peer.arrivals.append((turns.PEER_OPENED, process.address.node))
+    members.run(2.0)
+    # The crash loses the files that were first saved after the shared config.
+    saved = list(process.files)
+    process.files = before | {name: process.files[name] for name in saved[: saved.index(SHARED_CONFIG_FILE) + 1]}
+    members.start(2)
+    assert members.value() == "2"
 
 
 @pytest.mark.slow
