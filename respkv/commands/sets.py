@@ -11,6 +11,7 @@ from respkv.commands.keys.objects import in_order_of_redis
 from respkv.commands.shared.elements import (
     check_sample,
     checked_sample,
+    common_names,
     elements_of,
     random_name,
     random_names,
@@ -206,18 +207,6 @@ def _sets(db: Keyspace, words: list[bytes], names: list[bytes]) -> list[Cells]:
     return sets
 
 
-def _intersection(sets: list[Cells], limit: int = 0) -> list[bytes]:
-    """Return the members that all sets have, but no more than `limit` if it is given."""
-    smallest, *others = sorted(sets, key=len)
-    found: list[bytes] = []
-    for member in smallest:
-        if all(member in other for other in others):
-            found.append(member)
-            if len(found) == limit:
-                break
-    return found
-
-
 def _union(sets: list[Cells]) -> list[bytes]:
     return list(dict.fromkeys(chain.from_iterable(sets)))
 
@@ -230,7 +219,7 @@ def _difference(sets: list[Cells]) -> list[bytes]:
 
 _COMBINE: Final[dict[bytes, Callable[[list[Cells]], list[bytes]]]] = {
     b"SUNION": _union,
-    b"SINTER": _intersection,
+    b"SINTER": common_names,
     b"SDIFF": _difference,
 }
 
@@ -295,4 +284,4 @@ def sintercard(db: Keyspace, words: list[bytes]) -> bytes:
     if count > len(words) - 2:
         raise ClientError("Number of keys can't be greater than number of args")
     options = parse_options(words[2 + count :], {b"LIMIT": partial(parse_at_least, 0, text="LIMIT can't be negative")})
-    return integer(len(_intersection(_sets(db, words, words[2 : 2 + count]), options.get(b"LIMIT", 0))))
+    return integer(len(common_names(_sets(db, words, words[2 : 2 + count]), options.get(b"LIMIT", 0))))

@@ -96,7 +96,8 @@ REFUSED: dict[str, list[str | bytes | int]] = {
     "SORT with many patterns": ["SORT", "{k}l", "ALPHA", *["GET", "#"] * TIMES, "STORE", "{k}d"],
     "SORT with a long pattern": ["SORT_RO", "{k}numbers", "BY", VALUE + b"*"],
     "ZUNIONSTORE": ["ZUNIONSTORE", "{k}d", TIMES, *["{k}z"] * TIMES],
-    "ZINTER of several partitions": ["ZINTER", TIMES + 1, "other", *["{k}z"] * TIMES],
+    "ZINTER": ["ZINTER", TIMES, *["{k}z"] * TIMES],
+    "ZUNION of several partitions": ["ZUNION", TIMES + 1, "other", *["{k}z"] * TIMES],
     "XREAD": ["XREAD", "STREAMS", *["{k}x"] * TIMES, *IDS],
     "XREAD of several partitions": ["XREAD", "STREAMS", "elsewhere", *["{k}x"] * TIMES, "0", *IDS],
     "XREADGROUP": ["XREADGROUP", "GROUP", "g", "c", "STREAMS", "{k}many", *["{k}x"] * TIMES, ">", *IDS],
@@ -131,6 +132,7 @@ def test_repeated_keys_cost_nothing_if_the_result_is_short(nodes: int) -> None:
         assert client("EXISTS", *repeated) == TIMES
         assert client("MSETNX", "other", 1, *[word for key in repeated for word in (key, 1)]) == 0
         assert client("SORT", "{k}l", "BY", "{k}*", "ALPHA", "LIMIT", 0, 2) == [b"s", b"s"]
+        assert client("ZINTER", TIMES + 1, "other", *["{k}z"] * TIMES) == []
         assert client("MGET", "{k}s", "none", "{k}s") == [VALUE, None, VALUE]
         for operation, keys, expected in (
             ("OR", repeated, VALUE),

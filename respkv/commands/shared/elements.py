@@ -32,6 +32,18 @@ def elements_of(db: Keyspace, key: bytes, kind: Kind[E, Any]) -> E:
     return kind.empty if part is None else part
 
 
+def common_names(sets: list[Cells], limit: int = 0) -> list[bytes]:
+    """Return the members that all sets have, but no more than `limit` if it is given."""
+    smallest, *others = sorted(sets, key=len)
+    found: list[bytes] = []
+    for member in smallest:
+        if all(member in other for other in others):
+            found.append(member)
+            if len(found) == limit:
+                break
+    return found
+
+
 def bound_for(db: Keyspace, options: Container[bytes]) -> bytes:
     """Return what lets GT or LT hold against the writes of other leaders, too, or nothing for a plain write.
 

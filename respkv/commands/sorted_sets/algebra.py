@@ -1,14 +1,16 @@
 """Unions, intersections and differences of sorted sets.
 
-A set takes part like a sorted set in which every score is 1.
+A set takes part like a sorted set in which every score is 1. An intersection walks only its smallest key, and a
+difference its first one. Their members are looked up in the other keys, which may be larger than memory.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from respkv.commands.shared.elements import elements_of
+from respkv.commands.shared.elements import common_names, elements_of
 from respkv.commands.shared.gathering import check_several
 from respkv.commands.shared.options import options_in, parse_choice
 from respkv.commands.sorted_sets.basic import Scored, scored, store
@@ -57,71 +59,86 @@ class _Sources:
         place = start + 1 + count
         if place > len(words):
             raise SyntaxProblemError
-        self.scores = _read_all(db, words, words[start + 1 : place])
+        self.parts = _read_all(db, words, words[start + 1 : place], operation=self.operation)
         self.aggregate = _AGGREGATES[b"SUM"]
         self.is_scored = False
         self.limit = 0
-        weights: list[float] = []
+        self.weights = [1.0] * count
         counts = {b"WEIGHTS": count, b"AGGREGATE": 1} if self.operation in {b"ZUNION", b"ZINTER"} else {}
         if not is_stored:
             counts |= {b"LIMIT": 1} if self.operation == b"ZINTERCARD" else {b"WITHSCORES": 0}
         for option, arguments in options_in(words[place:], counts):
             if option == b"WEIGHTS":
-                weights = [parse_double(word, "weight value is not a float") for word in arguments]
+                self.weights = [parse_double(word, "weight value is not a float") for word in arguments]
             elif option == b"WITHSCORES":
                 self.is_scored = True
             elif option == b"LIMIT":
                 self.limit = parse_at_least(0, arguments[0], "LIMIT can't be negative")
             else:
                 self.aggregate = _AGGREGATES[parse_choice(arguments[0], tuple(_AGGREGATES))]
-        for number, weight in enumerate(weights):
-            self.scores[number] = {name: score * weight for name, score in self.scores[number].items()}
+
+    def by_size(self) -> list[tuple[Part, float]]:
+        """Return each set with its weight, the smallest first. The order affects the rounding of sums."""
+        return sorted(zip(self.parts, self.weights, strict=True), key=lambda source: len(source[0].cells))
 
 
-def _read_all(db: Keyspace, words: list[bytes], names: list[bytes]) -> list[Scores]:
-    """Return the scores of each key. A repeated key counts as a copy, because it can have another weight."""
+def _read_all(db: Keyspace, words: list[bytes], names: list[bytes], *, operation: bytes) -> list[Part]:
+    """Return the elements of each key. A repeated key is read again for its weight, so it counts against the budget."""
     parts = {key: _part_of(db, key) for key in dict.fromkeys(names)}
-    check_several(db, words, [part.cells for part in parts.values()])
-    budget = db.limits.budget()
-    scores: dict[bytes, Scores] = {}
-    for key in names:
-        if key in scores:
-            budget.spend(len(scores[key]) * PART_BYTES)
-        else:
-            part = parts[key]
-            scores[key] = part.scores() if isinstance(part, SortedSet) else dict.fromkeys(part.cells, 1.0)
-    return [scores[key] for key in names]
+    distinct = [part.cells for part in parts.values()]
+    if operation == b"ZUNION":
+        walked_count = max(map(len, distinct))
+        check_several(db, words, distinct)
+    else:
+        walked_count = len(distinct[0]) if operation == b"ZDIFF" else min(map(len, distinct))
+        check_several(db, words, distinct, looked_up=walked_count)
+    if len(parts) < len(names):
+        repeated = [min(len(parts[key].cells), walked_count) * (count - 1) for key, count in Counter(names).items()]
+        db.limits.budget().spend(sum(repeated) * PART_BYTES)
+    return [parts[key] for key in names]
 
 
 def _part_of(db: Keyspace, key: bytes) -> Part:
     return elements_of(db, key, SET_KIND) if db.kind(key) == SET else elements_of(db, key, SORTED_SET_KIND)
 
 
+def _scores(part: Part) -> Scores:
+    return part.scores() if isinstance(part, SortedSet) else dict.fromkeys(part.cells, 1.0)
+
+
+def _score(part: Part, name: bytes) -> float | None:
+    if isinstance(part, SortedSet):
+        return part.score(name)
+    return 1.0 if name in part.cells else None
+
+
 def _union(sources: _Sources) -> Scores:
     found: Scores = {}
-    for scores in sorted(sources.scores, key=len):
-        for name, score in scores.items():
-            found[name] = sources.aggregate(found[name], _number(score)) if name in found else _number(score)
+    for part, weight in sources.by_size():
+        for name, score in _scores(part).items():
+            weighted = _number(score * weight)
+            found[name] = sources.aggregate(found[name], weighted) if name in found else weighted
     return found
 
 
 def _intersection(sources: _Sources) -> Scores:
-    smallest, *others = sorted(sources.scores, key=len)
-    found: Scores = {}
-    for name, score in smallest.items():
-        if all(name in other for other in others):
-            total = _number(score)
-            for other in others:
-                total = sources.aggregate(total, other[name])
-            found[name] = total
-            if len(found) == sources.limit:
-                break
-    return found
+    (smallest, first_weight), *others = sources.by_size()
+    totals = {name: _number(score * first_weight) for name, score in _scores(smallest).items()}
+    for part, weight in others:
+        totals = {
+            name: sources.aggregate(total, score * weight)
+            for name, total in totals.items()
+            if (score := _score(part, name)) is not None
+        }
+    return totals
 
 
 def _difference(sources: _Sources) -> Scores:
-    first, *others = sources.scores
-    return {name: score for name, score in first.items() if not any(name in other for other in others)}
+    first, *others = sources.parts
+    found = _scores(first)
+    for part in others:
+        found = {name: score for name, score in found.items() if name not in part.cells}
+    return found
 
 
 _COMBINE: Final = {b"ZUNION": _union, b"ZINTER": _intersection, b"ZDIFF": _difference}
@@ -201,4 +218,5 @@ def zunionstore(db: Keyspace, words: list[bytes]) -> bytes:
 )
 def zintercard(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members of the intersect of multiple sorted sets."""
-    return integer(len(_intersection(_Sources(db, words))))
+    sources = _Sources(db, words)
+    return integer(len(common_names([part.cells for part in sources.parts], sources.limit)))
