@@ -1,4 +1,4 @@
-"""A fast path for JSON.GET of a whole document. Pure.
+"""A fast path for JSON.GET and JSON.DEBUG MEMORY of a whole document. Pure.
 
 If a packed document is stored as one text, without later partial updates, that text is returned as it is. Opening the
 document would take most of the time of JSON.GET, and twice the memory for one of 1 KB. All other documents are opened.

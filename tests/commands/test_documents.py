@@ -360,3 +360,18 @@ def test_deleting_the_last_member_keeps_the_key(document, path, rest):
     leader("JSON.SET", "k", "$", document)
     assert leader("JSON.DEL", "k", path) == b":1\r\n"
     assert decoded(leader("JSON.GET", "k")) == [rest]
+
+
+@pytest.mark.parametrize(
+    "text", ['{ "a" : [1.0e2, -0.0, 1e300, "\\u00e9\\/"], "a2": 123456789012345678901234 }', "7", "[]"]
+)
+def test_the_memory_of_the_root_is_the_length_of_its_encoded_value(text: str) -> None:
+    leader = Leader()
+    assert [leader("JSON.DEBUG", "MEMORY", "k", path) for path in ".$"] == [b":0\r\n", b"*0\r\n"]
+    leader("JSON.SET", "outer", "$", f'{{"k":{text}}}')
+    leader("JSON.SET", "k", "$", text)
+    for _ in range(2):
+        assert leader("JSON.DEBUG", "MEMORY", "k") == leader("JSON.DEBUG", "MEMORY", "outer", ".k")
+        assert leader("JSON.DEBUG", "MEMORY", "k", "$") == leader("JSON.DEBUG", "MEMORY", "outer", "$.k")
+        leader("JSON.SET", "outer", "$.k.b", "true")
+        leader("JSON.SET", "k", "$.b", "true")

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import random
+from collections import OrderedDict
 from pathlib import Path
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from respkv.commands.strings import hyperloglogs
 from tests.support.beside_redis import Command, compare, decoded, forms, mostly, sequences
 from tests.support.keyspace_alone import Leader
 from tests.support.stock import StockConnection
@@ -43,17 +45,34 @@ def test_counts_are_those_of_redis(stock: Path, commands: list[Command]) -> None
 
 @pytest.mark.stock("redis-server")
 def test_damaged_values_are_refused_as_in_redis(stock: Path) -> None:
-    commands: list[Command] = []
+    commands: list[Command] = [*OTHERS]
     for value in [header + runs for header in HEADERS for runs in RUNS]:
         commands += [
             [b"SET", b"a", value],
             [b"PFADD", b"a"],
             [b"PFCOUNT", b"a"],
             [b"PFCOUNT", b"a", b"b"],
+            [b"PFCOUNT", b"a", b"list"],
+            [b"PFCOUNT", b"list", b"a"],
             [b"PFMERGE", b"b", b"a"],
             [b"DEL", b"b"],
         ]
     compare(stock, commands, resp=2)
+
+
+@pytest.mark.stock("redis-server")
+def test_cached_estimates_follow_writes_and_are_limited(stock: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    estimates: OrderedDict[bytes, int] = OrderedDict()
+    monkeypatch.setattr(hyperloglogs, "_ESTIMATES", estimates)
+    monkeypatch.setattr(hyperloglogs, "ESTIMATES_MAX", 8)
+    rng, keys = random.Random(3), [b"a", b"b", b"c"]
+    commands: list[Command] = []
+    for _ in range(40):
+        commands.append([b"PFADD", rng.choice(keys), *[rng.randbytes(4) for _ in range(rng.choice([1, 3, 700]))]])
+        commands += [[b"PFCOUNT", *rng.choices([*keys, b"none"], k=rng.randint(1, 3))] for _ in range(4)] * 2
+        commands.append(rng.choice([[b"DEL", b"c"], [b"PFMERGE", b"c", b"a"]]))
+    compare(stock, commands, resp=2)
+    assert len(estimates) == 8
 
 
 @pytest.mark.slow

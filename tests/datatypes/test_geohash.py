@@ -7,7 +7,7 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from respkv.datatypes.types.geohash import Area, Place, decode, distance, encode, geohash, is_valid
+from respkv.datatypes.types.geohash import LATITUDE_MAX, Area, Place, decode, distance, encode, geohash, is_valid
 
 places = st.builds(Place, st.floats(-180, 180), st.floats(-85, 85))
 
@@ -42,6 +42,31 @@ def test_dividing_a_cell_loses_no_place_in_the_area(
             around = [(start, end) for start, end in area.quarters(low, high) if start <= score < end]
             assert len(around) == 1
             low, high = around[0]
+
+
+def test_the_window_loses_no_place_in_the_area() -> None:
+    """Each place is exactly on the border of its area. Many are at the edges of the map, or have scores beyond them."""
+    rng = random.Random(1)
+
+    def near(degrees: float, limit: float) -> float:
+        return max(-limit, min(degrees + rng.uniform(-1, 1) * 10 ** rng.uniform(-6, 2.6), limit))
+
+    left_out_count = 0
+    for _ in range(10_000):
+        center = Place(near(rng.choice([-180, 0, 13, 180]), 180), near(rng.choice([-85, 0, 52, 85]), LATITUDE_MAX))
+        side = rng.choice([center.longitude, center.longitude, -center.longitude])
+        score = float(encode(Place(near(side, 180), near(center.latitude, LATITUDE_MAX))))
+        score = rng.choice([score] * 8 + [score + 0.5, float(rng.randrange(1 << 54))])
+        place, is_box = decode(score), rng.random() < 0.5
+        width_m = height_m = distance(center, place)
+        if is_box:
+            corner = Place(center.longitude, place.latitude)
+            width_m, height_m = distance(place, corner), distance(center, corner)
+        area = Area(center, width_m, height_m, is_box=is_box)
+        assert area.distance_to(place) is not None
+        assert area.window().select([(score, b"")]) == [(score, b"")]
+        left_out_count += not area.circle(area.reach_m() / 4).window().select([(score, b"")])
+    assert left_out_count > 3000
 
 
 @given(place=places)

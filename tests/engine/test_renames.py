@@ -85,6 +85,22 @@ def test_new_names_are_shown_nowhere() -> None:
     assert b"hush" not in (shown + watched).lower()
 
 
+def test_cached_documentation_belongs_to_one_node_and_one_protocol() -> None:
+    usual, renaming = World(1).connect(), World(1, rename_command='ECHO hushed CLUSTER ""').connect()
+    for _ in range(2):
+        for hello, start, flags in (("HELLO 2", b"*", b"*1"), ("HELLO 3", b"%", b"~1")):
+            usual.ask(hello)
+            renaming.ask(hello)
+            whole, reduced = usual.ask("COMMAND DOCS"), renaming.ask("COMMAND DOCS")
+            assert whole.startswith(start)
+            assert flags + b"\r\n+optional\r\n" in usual.ask("COMMAND DOCS ping")
+            assert renaming.ask("COMMAND DOCS hushed") == usual.ask("COMMAND DOCS echo")
+            assert renaming.ask("COMMAND DOCS echo") == start + b"0\r\n"
+            assert b"$4\r\necho\r\n" in whole
+            assert b"$4\r\necho\r\n" not in reduced
+            assert reduced.count(b"\nrespkv|") < whole.count(b"\nrespkv|")
+
+
 def test_each_command_of_respkv_can_be_renamed() -> None:
     assert {name.lower() for name in COMMANDS} <= KNOWN_COMMANDS
 

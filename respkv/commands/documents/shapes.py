@@ -13,6 +13,7 @@ from respkv.commands.documents.matches import (
 )
 from respkv.datatypes.json.texts import Json, encode
 from respkv.engine.declare import container, key_command
+from respkv.keyspace.document_texts import get_text
 from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX
 from respkv.resp.writer import EMPTY_ARRAY, ZERO, array, bulk, bulks, double, integer, null
@@ -98,6 +99,11 @@ container("JSON.DEBUG", group="json", since="1.0.0")
 def json_debug_memory(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the lengths in bytes of the JSON of the values at a path. MEMORY USAGE tells what the key takes."""
     path = optional_path(words, at=3)
+    if path.is_root:
+        text = get_text(db, words[2])
+        if text is None:
+            return ZERO if path.is_legacy else EMPTY_ARRAY
+        return integer(len(text)) if path.is_legacy else array([integer(len(text))])
     values = values_at(db, words[2], path)
     if values is None:
         return ZERO if path.is_legacy else EMPTY_ARRAY

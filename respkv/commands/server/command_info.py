@@ -104,9 +104,15 @@ def command_docs(request: Request) -> bytes:
     found = [renames.find_shown(word) for word in request.words[2:]] or list(renames.listed())
     entries = {entry.shown_name: entry for entry in found if entry is not None}
     names = [entry.shown_name for entry in found if entry is not None]
-    pages = request.context.limits.budget().look_up(
-        names, lambda name: encode(_document(entries[name], request.resp), request.resp)
-    )
+    # The names and subcommands of a node's commands are fixed at its start, and the same on all its ports.
+    known: dict[str, bytes] = request.context.cached(f"command docs {request.resp}", None, dict)
+
+    def page_of(name: str) -> bytes:
+        if name not in known:
+            known[name] = encode(_document(entries[name], request.resp), request.resp)
+        return known[name]
+
+    pages = request.context.limits.budget().look_up(names, page_of)
     return mapping([(bulk(name.encode()), page or b"") for name, page in zip(names, pages, strict=True)], request.resp)
 
 

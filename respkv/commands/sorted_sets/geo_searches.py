@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from respkv.commands.shared.elements import elements_of
@@ -44,6 +45,7 @@ _SCANNED_MAX: Final = 32
 """Cells with more members are divided, because most of them may be outside the area."""
 _CANDIDATES_PER_RESULT: Final = 32
 """How many members to look at for each of the nearest ones, about. Most are outside the circle."""
+_RANKS_MAX: Final = 1024
 _RADIUS_MIN_M: Final = 1.0
 _EVERYWHERE_M: Final = 1e9
 """Longer than any distance. Sizes may be infinite, which trigonometry does not like."""
@@ -141,65 +143,83 @@ class _Search:
         if not self._members:
             return []
         area = Area(self._center, self._half_width_m, self._half_height_m, is_box=b"BYBOX" in self.given)
-        is_any, check = b"ANY" in self.given, partial(check_count, db, words, self._members.cells)
+        is_any, cells = b"ANY" in self.given, self._members.cells
+        index = _Index(self._members, partial(check_count, db, words, cells))
         if not self._count or (self._order == b"DESC" and not is_any):
-            found = _members_in(area, self._members, 0, check=check)
+            found = index.members_in(area)
         else:
-            search = _members_in if is_any else _nearest_in
+            search = index.members_in if is_any else index.nearest_in
             try:
-                found = search(area, self._members, self._count, check=check)
+                found = search(area, self._count)
             except RefusalError:
                 raise too_large(_FEWER) from None
         if self._order or (self._count and not is_any):
-            found.sort(key=lambda member: member.distance_m, reverse=self._order == b"DESC")
+            found.sort(key=attrgetter("distance_m"), reverse=self._order == b"DESC")
         return found[: self._count] if self._count else found
 
 
-def _members_in(area: Area, members: SortedSet, limit: int, *, check: Callable[[int], None]) -> list[_Found]:
-    """`check` is told how many members were looked at, including the next ones."""
-    ranking, seen_count = members.ranking(), 0
-    found: list[_Found] = []
-    ranges = area.scores()[::-1]
-    while ranges:
-        low, high = ranges.pop()
-        start, stop = ranking.rank(low), ranking.rank(high)
-        if stop - start > _SCANNED_MAX and high - low > 1:
-            ranges += area.quarters(low, high)[::-1]
-            continue
-        seen_count += stop - start
-        check(seen_count)
-        for score, name in ranking.slice(start, stop):
-            place = decode(score)
-            distance_m = area.distance_to(place)
-            if distance_m is not None:
-                found.append(_Found(distance_m, score, name, place))
-                if len(found) == limit:
-                    return found
-    return found
+class _Index:
+    """The members of a key during one search. Adjacent cells share their borders, so it keeps the ranks of these."""
 
+    def __init__(self, members: SortedSet, check: Callable[[int], None]) -> None:
+        """`check` is told how many members were looked at in an area, including the next ones."""
+        self._ranking = members.ranking()
+        self._check = check
+        self._ranks: dict[int, int] = {}
 
-def _nearest_in(area: Area, members: SortedSet, count: int, *, check: Callable[[int], None]) -> list[_Found]:
-    """Return the nearest members in an area, and some others.
+    def _rank(self, score: int) -> int:
+        rank = self._ranks.get(score)
+        if rank is None:
+            if len(self._ranks) == _RANKS_MAX:
+                self._ranks.clear()
+            rank = self._ranks[score] = self._ranking.rank(score)
+        return rank
 
-    If it has many, look only as far from the center as necessary.
-    """
-    ranking, radius_m = members.ranking(), area.reach_m()
-    circle = area
-    while (
-        radius_m > _RADIUS_MIN_M
-        and sum(ranking.rank(high) - ranking.rank(low) for low, high in circle.scores())
-        > count * _CANDIDATES_PER_RESULT
-    ):
-        radius_m /= 2
-        circle = area.circle(radius_m)
-    while radius_m < area.reach_m():
-        found = _members_in(area.circle(radius_m), members, 0, check=check)
-        if area.is_box:
-            found = [member for member in found if area.distance_to(member.place) is not None]
-        if len(found) >= count:
-            return found
-        radius_m *= 2
-    return _members_in(area, members, 0, check=check)
+    def members_in(self, area: Area, limit: int = 0) -> list[_Found]:
+        return self._scan(area, area.scores(), limit)
+
+    def _scan(self, area: Area, scores: list[tuple[int, int]], limit: int) -> list[_Found]:
+        window, seen_count = area.window(), 0
+        found: list[_Found] = []
+        ranges = scores[::-1]
+        while ranges:
+            low, high = ranges.pop()
+            start, stop = self._rank(low), self._rank(high)
+            if stop - start > _SCANNED_MAX and high - low > 1:
+                ranges += area.quarters(low, high)[::-1]
+                continue
+            seen_count += stop - start
+            self._check(seen_count)
+            for score, name in window.select(self._ranking.slice(start, stop)):
+                place = decode(score)
+                distance_m = area.distance_to(place)
+                if distance_m is not None:
+                    found.append(_Found(distance_m, score, name, place))
+                    if len(found) == limit:
+                        return found
+        return found
+
+    def nearest_in(self, area: Area, count: int) -> list[_Found]:
+        """Return the nearest members in an area, and some others.
+
+        If it has many, look only as far from the center as necessary.
+        """
+        radius_m = area.reach_m()
+        scores = whole = area.scores()
+        while (
+            radius_m > _RADIUS_MIN_M
+            and sum([self._rank(high) - self._rank(low) for low, high in scores]) > count * _CANDIDATES_PER_RESULT
+        ):
+            radius_m /= 2
+            scores = area.circle(radius_m).scores()
+        while radius_m < area.reach_m():
+            found = self.members_in(area.circle(radius_m))
+            if area.is_box:
+                found = [member for member in found if area.distance_to(member.place) is not None]
+            if len(found) >= count:
+                return found
+            radius_m *= 2
+        return self._scan(area, whole, 0)
 
 
 def _reply(db: Keyspace, words: list[bytes], search: _Search) -> bytes:

@@ -5,26 +5,31 @@ The registers are stored in a string, in Redis's own format.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from functools import reduce
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from hashlib import sha256
+from typing import Final
 
 from respkv import formats
 from respkv.datatypes.types.hyperloglog import (
     EMPTY,
-    added,
     cached,
+    check,
     estimate,
     is_dense,
     is_packed,
+    merged,
     packed,
-    united,
-    unpacked,
+    registers_of,
+    registers_of_all,
+    with_elements,
 )
 from respkv.engine.context import Request
 from respkv.engine.declare import internal, key_command, write_command
 from respkv.engine.plans.cross_partition import lead_or_raise, raise_error, run_across
 from respkv.engine.spec import BOTH, READ, WRITE, Command
-from respkv.errors import ClientError, WrongTypeError
+from respkv.errors import WrongTypeError
 from respkv.keyspace import strings
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.internal_names import UNITE
@@ -33,17 +38,21 @@ from respkv.resp.replies import blobs_in
 from respkv.resp.writer import OK, ONE, ZERO, integer
 from respkv.transport.steps import Lead, Steps
 
+ESTIMATES_MAX: Final = 4096
+_NEW: Final = packed(EMPTY, dense=False)
+_ESTIMATES: Final[OrderedDict[bytes, int]] = OrderedDict()
+"""Recent results of PFCOUNT by a digest of the values, so no write has to invalidate them. They take under 1 MB."""
 
-def _registers(value: bytes | None) -> bytes:
-    """Return the registers in a string. Those of a missing key are empty."""
-    if value is None:
-        return EMPTY
+
+def _checked(value: bytes) -> bytes:
     if not is_packed(value):
         raise WrongTypeError("Key is not a valid HyperLogLog string value.")
-    registers = unpacked(value)
-    if registers is None:
-        raise ClientError("Corrupted HLL object detected", code="INVALIDOBJ")
-    return registers
+    return value
+
+
+def _existing(values: Iterable[bytes | None]) -> Iterator[bytes]:
+    """Yield one HyperLogLog at a time, so that the first key with an error decides the reply, as in Redis."""
+    return (_checked(value) for value in values if value is not None)
 
 
 @write_command(
@@ -58,14 +67,16 @@ def _registers(value: bytes | None) -> bytes:
 def pfadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds elements to a HyperLogLog key. Creates the key if it doesn't exist."""
     value = db.string(words[1])
-    if value is not None and is_packed(value) and len(words) == 2:
-        # Redis does not look at the registers then, which may be damaged.
-        return ZERO
-    before = _registers(value)
-    after = added(before, words[2:])
-    if value is not None and after == before:
-        return ZERO
-    strings.set_registers(db, words[1], packed(after, dense=value is not None and is_dense(value)))
+    if value is None:
+        changed = with_elements(_NEW, words[2:]) or _NEW
+    else:
+        _checked(value)
+        # Without elements, Redis does not look at the registers, which may be damaged.
+        found = with_elements(value, words[2:]) if len(words) > 2 else None
+        if found is None:
+            return ZERO
+        changed = found
+    strings.set_registers(db, words[1], changed)
     return ONE
 
 
@@ -76,18 +87,37 @@ def pfcount(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the approximated cardinality of the set(s) observed by the HyperLogLog key(s)."""
     if len(words) == 2:
         value = db.string_read(words[1])
-        found = cached(value) if value is not None and is_packed(value) else None
-        return integer(estimate(_registers(value)) if found is None else found)
-    return integer(estimate(reduce(united, (_registers(db.string_read(key)) for key in dict.fromkeys(words[1:])))))
+        if value is None:
+            return ZERO
+        found = cached(_checked(value))
+        if found is None:
+            found = _estimate(sha256(value).digest(), partial(registers_of, value))
+        return integer(found)
+    keys = dict.fromkeys(words[1:])
+    # The values are read again after a cache miss, because together they may not fit in memory.
+    digests = sha256()
+    for value in _existing(map(db.string_read, keys)):
+        digest = sha256(value).digest()
+        if not is_dense(value):
+            # Report a damaged value before the error of a later key. One that has an estimate is intact.
+            _estimate(digest, partial(registers_of, value))
+        digests.update(digest)
+    return integer(_estimate(b"+" + digests.digest(), lambda: registers_of_all(_existing(map(db.string, keys)))))
+
+
+def _estimate(digest: bytes, registers: Callable[[], bytes]) -> int:
+    found = _ESTIMATES.pop(digest, None)
+    if found is None:
+        found = estimate(registers())
+    _ESTIMATES[digest] = found
+    if len(_ESTIMATES) > ESTIMATES_MAX:
+        _ESTIMATES.popitem(last=False)
+    return found
 
 
 def _merged(values: Iterable[bytes | None]) -> bytes:
     """Return the HyperLogLog that includes all of these."""
-    merged, dense = EMPTY, False
-    for value in values:
-        merged = united(merged, _registers(value))
-        dense = dense or (value is not None and is_dense(value))
-    return packed(merged, dense=dense)
+    return merged(_existing(values))
 
 
 def _value_in(reply: bytes) -> bytes | None:
@@ -104,7 +134,8 @@ def _merge_across(request: Request, command: Command) -> Steps:
         return (yield from run_across(request, command))
     keys = list(dict.fromkeys(request.words[1:]))
     destination, *sources = yield Lead([[b"GET", key] for key in keys], 2, request.context.limits.budget().keep)
-    _registers(_value_in(destination))  # As in Redis, the first key with an error decides the reply.
+    for value in _existing([_value_in(destination)]):
+        check(value)  # As in Redis, the first key with an error decides the reply.
     (reply,) = yield from lead_or_raise([[UNITE, keys[0], _merged(map(_value_in, sources))]])
     return reply
 

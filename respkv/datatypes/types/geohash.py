@@ -23,6 +23,8 @@ _EARTH_HALF_M: Final = 20037726.37
 _RADIAN: Final = math.pi / 180.0
 _MARGIN: Final = 1e-6
 """A margin in degrees that allows for rounding errors."""
+_ROW_BITS: Final = int("01" * (_STEPS + 1), 2)
+_COLUMN_BITS: Final = _ROW_BITS << 1
 _ALPHABET: Final = "0123456789bcdefghjkmnpqrstuvwxyz"
 
 
@@ -106,6 +108,27 @@ def _borders(column: int, row: int, steps: int) -> tuple[float, float, float, fl
     )
 
 
+class Window(NamedTuple):
+    """The first and last columns and rows of a part of the map, each with its bits where a score has them.
+
+    Spreading the bits of numbers keeps their order, so a score can be compared without decoding it.
+    """
+
+    west: int
+    south: int
+    east: int
+    north: int
+
+    def select(self, members: list[tuple[float, bytes]]) -> list[tuple[float, bytes]]:
+        """Return the scores and names that are inside. The scores must be from the ranges of `Area.scores`."""
+        west, south, east, north = self
+        return [
+            member
+            for member in members
+            if west <= (bits := int(member[0])) & _COLUMN_BITS <= east and south <= bits & _ROW_BITS <= north
+        ]
+
+
 @dataclass(frozen=True, slots=True)
 class Area:
     """A circle or a box around a position. For a circle, both half sizes are the radius."""
@@ -168,11 +191,7 @@ class Area:
 
     def quarters(self, low: int, high: int) -> list[tuple[int, int]]:
         """Divide the range of a cell into its quarters, and return those that touch the area."""
-        height = self.half_height_m / EARTH_RADIUS_M / _RADIAN
-        farthest = abs(self.center.latitude) + height
-        half_width = min(self.half_width_m / EARTH_RADIUS_M / 2, math.pi / 2)
-        share = math.sin(half_width) / math.cos(farthest * _RADIAN) if farthest < POLE else 1.0
-        width = 2 * math.asin(min(share, 1.0)) / _RADIAN
+        width, height = self._half_sizes()
         size = (high - low) >> 2
         steps = _STEPS - (size.bit_length() >> 1)
         found: list[tuple[int, int]] = []
@@ -188,6 +207,31 @@ class Area:
             ):
                 found.append((start, start + size))
         return found
+
+    def window(self) -> Window:
+        """Return a range of columns and rows that contains the area."""
+        width, height = self._half_sizes()
+        longitude, latitude = self.center
+        west, east = longitude - width - _MARGIN, longitude + width + _MARGIN
+        south, north = latitude - height - _MARGIN, latitude + height + _MARGIN
+        low = encode(Place(max(west, -LONGITUDE_MAX), max(south, -LATITUDE_MAX)))
+        high = encode(Place(min(east, LONGITUDE_MAX), min(north, LATITUDE_MAX)))
+        # The area may continue beyond the antimeridian, and scores beyond the edges of the map count as on them.
+        is_around = west <= -LONGITUDE_MAX or east >= LONGITUDE_MAX
+        return Window(
+            west=0 if is_around else low & _COLUMN_BITS,
+            south=low & _ROW_BITS,
+            east=_COLUMN_BITS if is_around else high & _COLUMN_BITS,
+            north=_ROW_BITS if north >= LATITUDE_MAX else high & _ROW_BITS,
+        )
+
+    def _half_sizes(self) -> tuple[float, float]:
+        """Return by how many degrees of longitude and of latitude a place in the area can differ from the center."""
+        height = self.half_height_m / EARTH_RADIUS_M / _RADIAN
+        farthest = abs(self.center.latitude) + height
+        half_width = min(self.half_width_m / EARTH_RADIUS_M / 2, math.pi / 2)
+        share = math.sin(half_width) / math.cos(farthest * _RADIAN) if farthest < POLE else 1.0
+        return 2 * math.asin(min(share, 1.0)) / _RADIAN, height
 
     def _steps(self) -> int:
         """Return how often to halve the map, so that a cell and its neighbours should cover the area."""
