@@ -325,11 +325,11 @@ def estimate(registers: bytes) -> int:
     See Ertl, "New cardinality estimation algorithms for HyperLogLog sketches".
     """
     counts = [0] * (_HASH_BITS + 2)
-    left, value = REGISTERS, 0
-    while left and value < len(counts):
-        counts[value] = registers.count(value)
-        left -= counts[value]
-        value += 1
+    for value in range(len(counts)):
+        if value in registers:
+            # Deleting what is counted shortens each further pass.
+            rest = registers.translate(None, bytes((value,)))
+            counts[value], registers = len(registers) - len(rest), rest
     total = REGISTERS * _tau(1 - counts[-1] / REGISTERS)
     for count in counts[-2:0:-1]:
         total = (total + count) * 0.5
