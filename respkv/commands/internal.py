@@ -56,6 +56,7 @@ from respkv.leader.internal_names import (
     EXECUTE_READS,
     FETCH,
     FREED,
+    IDENTITY,
     INSIDE,
     ISOLATE,
     LAST,
@@ -89,8 +90,10 @@ from respkv.resp.writer import NULL_2, OK, ONE, ZERO, array, bulk, bulks
 from respkv.search.cluster import documents
 from respkv.storage.section_rows import outline_of
 from respkv.transport import codec
-from respkv.versions.records import HASH, LIST, SET, STREAM, is_well_formed
+from respkv.versions.records import HASH, LIST, SET, STREAM, is_collection, is_well_formed
 
+ALWAYS_FETCHED_BYTES_MAX: Final = 512
+"""Sending so few packed elements costs less than opening them on two nodes."""
 SECTIONS_BYTES_MAX: Final = 1 << 20
 """A reply to SECTIONS ends after this length."""
 Watched = list[tuple[bytes, bytes, bool]]
@@ -116,7 +119,12 @@ def _call(db: Keyspace, command: Command | None, words: list[bytes], keys: list[
 
 @internal(FETCH)
 def fetch(db: Keyspace, words: list[bytes]) -> bytes:
-    """Return the record of a key."""
+    """Return the record of a key. With IDENTITY, a collection lacks its elements, unless they are packed and short."""
+    if words[2:] == [IDENTITY] and is_collection(db.visible(words[1])):
+        partition, record = db.locate(words[1])
+        packed = db.store.packed(partition, record)
+        if packed is None or len(packed) > ALWAYS_FETCHED_BYTES_MAX:
+            return bulk(db.collection(words[1]).identity())
     if db.fits_whole(words[1]):
         return bulk(db.whole(words[1]))
     if db.exists(words[1]):

@@ -105,6 +105,8 @@ class Keyspace(KeyChanges):
         """Whether the client of the present script or SORT has sent CLIENT NO-TOUCH."""
         self.holds_copies = False
         """Whether its keys are copies, which their leaders have sent."""
+        self._limits_copies = False
+        """Whether the copies are checked like the keys of a leader, because they may not fit in memory."""
 
     def for_copies(
         self,
@@ -330,8 +332,8 @@ class Keyspace(KeyChanges):
         return len(key) + size + ENTRY_OVERHEAD_BYTES
 
     def fits(self, size: int, *, count: int) -> bool:
-        """Return what `Limits.fits` does. Copies are in memory already."""
-        return self.holds_copies or self.limits.fits(size, count=count)
+        """Return what `Limits.fits` does. Copies that were fetched are in memory already."""
+        return (self.holds_copies and not self._limits_copies) or self.limits.fits(size, count=count)
 
     def fits_whole(self, key: bytes) -> bool:
         """Return whether one command may gather all elements of a key.
@@ -357,6 +359,14 @@ class Keyspace(KeyChanges):
     def load(self, key: bytes, record: bytes) -> None:
         """Add the complete record of a key to a keyspace that holds copies."""
         self.store.merge(self.partition(key), key, record)
+
+    def borrow(self, key: bytes, collection: Collection) -> None:
+        """Add a collection to a keyspace that holds copies, without copying it. Commands must only read this key."""
+        self.store.borrow(self.partition(key), key, collection)
+
+    def limit_copies(self) -> None:
+        """Let `fits` check what a command gathers of the copies."""
+        self._limits_copies = True
 
     def has_loaded(self, keys: list[bytes]) -> bool:
         """Return whether all these keys are in memory."""

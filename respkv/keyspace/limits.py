@@ -82,4 +82,7 @@ class Limits:
 
     def budget(self, error: str = TOO_MUCH, outcome: Outcome | None = Outcome.NOTHING_DONE) -> Budget:
         """Return the budget for one command."""
-        return Budget(max(self.reply_bytes_max, BUDGET_BYTES_MIN), error, outcome)
+        return Budget(self.budget_bytes(), error, outcome)
+
+    def budget_bytes(self) -> int:
+        return max(self.reply_bytes_max, BUDGET_BYTES_MIN)

@@ -47,6 +47,7 @@ Mixed seeds:
 `ledgers`         scripts and transactions with several writes, and the check that none runs halfway
 `unique_keys`     commands of several steps and changes of kind, and the check that "nothing was done" is true
 `range_removals`  clients that remove ranges of sorted sets in slices, and the checks of what is left
+`intersections`   clients that combine sets of different leaders while these are written, and the checks
 `trimmed_sets`    clients that cut sorted sets to their best members beside a second leader, and the checks
 `filters`         clients of Bloom filters, and the check that no item is lost
 `naive_places`    the same as `naive_search`, for GEO fields

@@ -22,6 +22,7 @@ from respkv.simulation.encounters import Encounters
 from respkv.simulation.faults import Faults
 from respkv.simulation.features import Feature
 from respkv.simulation.filters import Filters
+from respkv.simulation.intersections import Intersections
 from respkv.simulation.ledgers import Ledgers
 from respkv.simulation.linearizable_load import LinearizableLoad
 from respkv.simulation.network import Link
@@ -88,7 +89,7 @@ class ShortRun:
             self._beside += [kind(world, self._fork()) for kind in (Ledgers, Absence, Operator, Edits, Observer)]
             self._beside += [subscribers, UniqueKeys(world, self._fork(), subscribers)]
             self._beside += [Filters(world), Documents(world), TopKeys(world), RangeRemovals(world)]
-            self._beside.append(TrimmedSets(world))
+            self._beside += [TrimmedSets(world), Intersections(world)]
         self._backups = backups
         self._beside.append(backups)
         world.network.on_wide_frame = self._on_wide_frame

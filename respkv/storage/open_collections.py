@@ -111,6 +111,10 @@ class OpenCollections:
         _build_orders(collection)
         self.measure(key, collection, packed_bytes)
 
+    def borrow(self, key: bytes, collection: Collection) -> None:
+        """Add a collection only for reading. It is not measured, and no order is built before a command needs it."""
+        self._open[key] = collection
+
     def hold_root(self, key: bytes, root: bytes) -> None:
         """Open and add a large collection, given its root row from the tables."""
         self.stored.note_root(key)

@@ -175,6 +175,11 @@ class Store:
         """Replace the contents of a read-only scratch store, which has a single partition."""
         self.shards[0] = records
 
+    def borrow(self, partition: int, key: bytes, collection: Collection) -> None:
+        """Let a scratch store read a collection that may belong to another store. It must not be changed."""
+        self.shards[partition][key] = collection.identity()
+        self.elements.borrow(key, collection)
+
     def get_many(self, partitions: list[int], keys: list[bytes]) -> list[bytes]:
         """Return what `get` returns for each key, given the keys' partitions."""
         PULSE.announce(len(keys))

@@ -100,7 +100,12 @@ INCRBYFLOAT B 1 | DELEX B IFEQ a | DELIFEQ B a | LCS B B | PFADD B a | PFCOUNT B
 SEARCHES = "LPOS L x | LPOS L e90 COUNT 0 | LINSERT L BEFORE x a | LREM L 0 e90 | LREM L 1 x"
 """They read the whole list, and are refused only if that takes too long."""
 REFUSED_ACROSS = """
-RENAME L other | COPY H other | MOVE Z 1 | SINTER other S | SUNIONSTORE S other | BITOP OR other B | SORT Z BY w*
+RENAME L other | COPY H other | MOVE Z 1 | SUNION other S | SUNIONSTORE S other | BITOP OR other B | SORT Z BY w*
+SDIFF S other | ZRANGESTORE other Z 0 -1 | ZINTERSTORE other 2 Z S
+"""
+USUAL_ACROSS = """
+SADD some e100 a | SINTER some S | SDIFFSTORE other some S | ZINTER 2 Z some | ZDIFF 2 some Z | ZRANGESTORE other Z 0 9
+GEOSEARCHSTORE other G FROMMEMBER e900 BYRADIUS 3 km
 """
 WITHOUT_ELEMENTS = {"BF.RESERVE", "OBJECT|FREQ", "RESTORE", "WATCH"}
 """Commands that the tables above lack, because they read no element of an existing key."""
@@ -227,7 +232,7 @@ def test_each_command_reads_a_few_sections_or_is_refused_and_says_what_to_use(wa
     refused = commands_in(REFUSED, on_bitmaps, REFUSED_ACROSS if way == "alone" else "")
     # `test_range_slices.py` has the removals that go on in slices when they are sent alone.
     refused = [words for words in refused if way != "alone" or not COMMANDS[words[0]].has_slices]
-    usual = commands_in(USUAL, USUAL_ON_BITMAPS, REPLACING)
+    usual = commands_in(USUAL, USUAL_ON_BITMAPS, USUAL_ACROSS if way == "alone" else "", REPLACING)
     versions = node.versions()
     assert wrong_refusals(node, refused, way) == {}
     assert node.versions() == versions
@@ -406,7 +411,7 @@ def test_a_refusal_names_a_remedy_that_applies() -> None:
     node.client("SADD", "other", "e1")
     for words in commands_in("RENAME other S | COPY other S REPLACE | SUNIONSTORE S other"):
         assert "DEL that key first" in str(node.client(*words))
-    reply = str(node.client("SINTER", "other", "{k}S"))
+    reply = str(node.client("LCS", "other", "{k}S"))
     assert ("{hash tag}" in reply, "DEL" in reply) == (True, False)
     assert "{hash tag}" not in str(node.client("MOVE", "{k}S", 1))
     reply = node.client("GEOSEARCH", "{k}Z", "FROMLONLAT", 0, 0, "BYRADIUS", 20_000, "km", "ASC", "COUNT", 1)

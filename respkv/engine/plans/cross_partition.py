@@ -2,7 +2,8 @@
 
 `exclusively` runs commands that were given the same key one after the other.
 `run_across` fetches the keys from their leaders, runs the command here on the copies, and writes what it has changed.
-It suits commands that read whole values. `move_across` moves a single element.
+It suits commands that read whole values. Sets that it only reads need not travel (see `own_copies`).
+`move_across` moves a single element.
 
 Rule 1: A command that writes reserves its first key, which is the source of RENAME and LMOVE. No other command changes
 it meanwhile, but several commands may move different elements of the same key.
@@ -13,22 +14,24 @@ Rule 3: A command that has reserved a key does not wait for other reservations. 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from respkv.coordinator.refusals import in_part, may_have_effect, promises_all_or_none
 from respkv.coordinator.rpc import TIMED_OUT
 from respkv.databases import prefix_of
+from respkv.datatypes.collection import Collection, open_record
+from respkv.engine.plans.own_copies import find_copies, held_here, only_read
 from respkv.engine.plans.scratch import Scratch, check_words
 from respkv.errors import ClientError, Outcome, QuorumTimeoutError, error_from
 from respkv.keyspace.limits import IN_PARTS, TOO_LARGE, too_large
-from respkv.leader.internal_names import FETCH, INSIDE, MOVE, NOTHING, PUT, RELEASE, REMOVE, RESERVE, TAKE
+from respkv.leader.internal_names import FETCH, IDENTITY, INSIDE, MOVE, NOTHING, PUT, RELEASE, REMOVE, RESERVE, TAKE
 from respkv.resp.budget import Budget
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import OK, ZERO, bulk
 from respkv.transport.steps import Lead, Pause, Step, Steps
-from respkv.versions.records import is_visible
+from respkv.versions.records import is_collection, is_visible
 
 if TYPE_CHECKING:
     from respkv.engine.context import Request
@@ -53,7 +56,7 @@ def run_across(request: Request, command: Command) -> Steps:
         check_words(request, command)
     first, token = keys[0], new_token(request)
     try:
-        fetching = {key: _fetching(command, key) for key in keys}
+        fetching = _fetching(command, keys, compared=held_here(request.context, only_read(command, keys)))
         fetching[first] = [*reserving(request, first, token), FETCH, first]
         yield from _fetch(request, records, fetching, command=command)
         while True:
@@ -77,11 +80,18 @@ def _run_on_copies(
     """
     assert command.run is not None
     keys = command.keys.of(request.words)
-    wanted: Iterable[bytes] = keys
+    sources = list(dict.fromkeys(only_read(command, keys)))
+    wanted, compared = keys, held_here(request.context, sources)
     while True:
-        fetching = {key: _fetching(command, key) for key in wanted if key not in records}
+        fetching = _fetching(command, [key for key in wanted if key not in records], compared=compared)
         yield from _fetch(request, records, fetching, command=command)
-        scratch = Scratch(request, records)
+        copies, wanted = yield from find_copies(request.context, records, sources)
+        if wanted:
+            for key in wanted:
+                del records[key]
+            compared = set()
+            continue
+        scratch = _scratch_with(request, records, sources=sources, own=copies)
         missing: set[bytes] = set()
         scratch.db.begin(None, resp=request.resp, missing=missing)
         try:
@@ -97,12 +107,35 @@ def _run_on_copies(
         wanted = sorted(missing)
 
 
-def _fetching(command: Command, key: bytes) -> list[bytes]:
-    """Return the words that fetch a key.
+def _scratch_with(
+    request: Request, records: dict[bytes, bytes], *, sources: list[bytes], own: dict[bytes, Collection]
+) -> Scratch:
+    """Return a keyspace with all records. The `sources` are only read, so they are not merged into it.
+
+    If the `own` copies would have been too large to fetch, the command has the same limits as on one leader.
+    """
+    borrowed = dict(own)
+    for key in sources:
+        if key not in own and is_collection(records[key]):
+            borrowed[key] = open_record(records[key], is_divisible=False)
+    scratch = Scratch(request, {key: b"" if key in borrowed else record for key, record in records.items()})
+    for key, collection in borrowed.items():
+        scratch.db.borrow(key, collection)
+    leading = request.context.executor.keyspace
+    size = sum([collection.packed_bytes() for collection in borrowed.values()])
+    is_over_budget = len(records) > UNCOUNTED_KEYS_MAX and size > leading.limits.budget_bytes()
+    if own and (is_over_budget or not all(map(leading.fits_whole, own))):
+        scratch.db.limit_copies()
+    return scratch
+
+
+def _fetching(command: Command, keys: list[bytes], *, compared: set[bytes]) -> dict[bytes, list[bytes]]:
+    """Return the words that fetch each key, or only its identity if it is `compared` with this node's copy.
 
     A command that writes has reserved a key, and does not wait for reservations.
     """
-    return [INSIDE, key, FETCH, key] if command.is_write else [FETCH, key]
+    fetching = {key: [FETCH, key, IDENTITY] if key in compared else [FETCH, key] for key in keys}
+    return {key: [INSIDE, key, *words] for key, words in fetching.items()} if command.is_write else fetching
 
 
 def _fetch(

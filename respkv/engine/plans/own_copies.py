@@ -1,0 +1,85 @@
+"""Lets a command on keys of several leaders read this node's own copies of its sets, instead of fetching them.
+
+The command still sends FETCH to the leader of each key, so it waits for reservations and for the version check. But it
+asks only for the *identity*: the record without its elements. A leader of an earlier release sends the whole record.
+
+Rule 1: An own copy is used only if it has the leader's identity, or differs from it only by later writes. So it has
+every write that a fetched record would have. Without the later ones, a key that is written all the time would never
+match.
+Rule 2: Keys of one partition show the same moment, because a transaction may have changed them together. So later
+writes are accepted only for a key that is alone in its partition, and such keys are fetched again together.
+Rule 3: The command runs in the turn in which the copies were compared, and does not change them.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Generator, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from respkv.datatypes.collection import Collection
+from respkv.datatypes.elements.causal_context import context_of
+from respkv.transport.steps import Result, Step
+from respkv.versions.records import FLOOR_AT, INTERVALS_COUNT_AT, is_collection, is_identity
+
+if TYPE_CHECKING:
+    from respkv.engine.context import Context
+    from respkv.engine.spec import Command
+
+_GROUPS: Final = frozenset(("set", "sorted-set", "geo"))
+KEYS_MAX: Final = 32
+"""A command with more keys fetches them, which has a budget. Own copies are all loaded at once."""
+
+
+def only_read(command: Command, keys: list[bytes]) -> list[bytes]:
+    """Return the keys of a command on sets or sorted sets that it never changes."""
+    if command.group not in _GROUPS:
+        return []
+    if not command.is_write:
+        return keys
+    return [key for key in keys if key != keys[0]] if command.name.endswith("STORE") else []
+
+
+def held_here(context: Context, keys: list[bytes]) -> set[bytes]:
+    """Return the keys to compare: those of which this node is a replica."""
+    if len(keys) > KEYS_MAX:
+        return set()
+    holds = context.coordinator.table.holds
+    return {key for key in keys if holds[context.store.partition(key)]}
+
+
+def find_copies(
+    context: Context, records: Mapping[bytes, bytes], sources: list[bytes]
+) -> Generator[Step, Any, tuple[dict[bytes, Collection], list[bytes]]]:
+    """Return the own copies for those `sources` whose records are identities, and the keys to fetch whole instead."""
+    compared = [key for key in sources if is_identity(records[key])]
+    if not compared:
+        return {}, []
+    store, load_queue = context.store, context.coordinator.load_queue
+    # The queue also has the deltas that wait for these keys, and limits the sections that one turn reads.
+    loaded: Result[None] = Result(timeout_s=context.coordinator.request_timeout_s)
+    has_room = load_queue.has_room_for(compared)
+    if has_room:
+        load_queue.when_loaded(compared, partial(loaded.set, None))
+    is_loaded = has_room and (yield loaded)
+    partitions = {key: store.partition(key) for key in sources}
+    sharing = Counter(partitions.values())
+    copies: dict[bytes, Collection] = {}
+    for key in compared:
+        if is_loaded and is_collection(store.held(partitions[key], key)):
+            copy = store.open(partitions[key], key)
+            if copy.identity() == records[key] or (sharing[partitions[key]] == 1 and is_later(copy, records[key])):
+                copies[key] = copy
+    stale = {partitions[key] for key in compared if key not in copies}
+    return copies, [key for key in sources if partitions[key] in stale]
+
+
+def is_later(copy: Collection, identity: bytes) -> bool:
+    """Return whether a copy has all writes of an identity, and otherwise only those that directly follow them."""
+    if copy.identity()[FLOOR_AT:INTERVALS_COUNT_AT] != identity[FLOOR_AT:INTERVALS_COUNT_AT]:
+        return False  # The floor or the expiry differs.
+    mine, theirs = copy.context.intervals, context_of(identity).intervals
+    return mine.keys() == theirs.keys() and all(
+        mine[actor][:-1] == seen[:-1] and mine[actor][-1] >= seen[-1] for actor, seen in theirs.items()
+    )
