@@ -3,6 +3,7 @@
     python tools/benchmark.py                 one node (N=1) and three (N=3, R=W=2): SET and GET, -P 1 and -P 16
     python tools/benchmark.py --types         INCR, MSET, commands on lists, sets, hashes and sorted sets, and a script
     python tools/benchmark.py --loads         caches, queues, scans, YCSB, Celery: processor time, latency, memory
+    python tools/benchmark.py --sweep         the CPU time of every command, with 100 and with 10,000 elements
     python tools/benchmark.py --idle          what idling and a request cost with 1, 3, 9 and 32 nodes
     python tools/benchmark.py --large         a million elements in one key: cost of one more, memory, stalls, a restart
     python tools/benchmark.py --bitmaps       one SETBIT on 1 KB and on 4 MB, and one PFADD
@@ -75,6 +76,7 @@ from tools.benchmarks.loads import table as loads  # noqa: E402
 from tools.benchmarks.regions import table as regions  # noqa: E402
 from tools.benchmarks.servers import VALKEY, valkey_servers  # noqa: E402
 from tools.benchmarks.size import table as size  # noqa: E402
+from tools.benchmarks.sweep import table as sweep  # noqa: E402
 from tools.cluster.harness import running_cluster  # noqa: E402
 
 REQUESTS = {1: 100_000, 16: 600_000}
@@ -235,6 +237,7 @@ def _arguments() -> argparse.Namespace:
     loads.add_options(parser)
     regions.add_options(parser)
     size.add_options(parser)
+    sweep.add_options(parser)
     arguments = parser.parse_args()
     if arguments.rounds < 1 or arguments.scale <= 0:
         parser.error("--rounds and --scale must be above 0")
@@ -247,6 +250,8 @@ def main() -> None:
     print(machine())
     if arguments.loads is not None:
         sys.exit(0 if loads.run(arguments) else 1)
+    if arguments.sweep is not None:
+        sys.exit(0 if sweep.run(arguments) else 1)
     if arguments.regions:
         sys.exit(0 if regions.run(arguments) else 1)
     if any(rows is not None for rows in (arguments.size, arguments.moves, arguments.flush, arguments.backlog)):

@@ -3,6 +3,7 @@
 `servers` starts the peers, `replay` runs the client `load.c`, and `rows` prints tables whose figures have goals.
 `loads/` measures what the requests of real programs cost. `operations`, `large`, `bitmaps` and `publish` measure
 commands.
+`sweep/` measures every command at two sizes.
 `databases` measures a database that is together, and `linearizable` a linearizable one.
 `shards` measures what shards cost beside a linearizable database that is together.
 `repair`, `returns` and `changes` measure what repairs, returning nodes and changes of the ring cost clients.
