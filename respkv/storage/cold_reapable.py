@@ -63,7 +63,7 @@ class ColdReapable:
 
     def count(self) -> int:
         """Return about how many reapable records are only in the tables."""
-        return sum(map(len, self._names)) + sum(self._unnamed_counts)
+        return sum(map(len, filter(None, self._names))) + sum(self._unnamed_counts)
 
     def has_any(self, partition: int) -> bool:
         return len(self._names[partition]) > 0 or partition in self.unscanned

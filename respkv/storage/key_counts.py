@@ -6,7 +6,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import filterfalse
 from typing import Final
 
@@ -197,9 +197,34 @@ class KeyCounts:
         """Return the number of keys as DBSIZE counts them."""
         return max(self.live[partition] - self.overdue.counts[partition], 0)
 
+    def sizes(self, partitions: Sequence[int]) -> list[int]:
+        """Return the `size` of each partition."""
+        if self.overdue.has_any():
+            return list(map(self.size, partitions))
+        if isinstance(partitions, range):
+            found = self.live[partitions.start : partitions.stop]
+        else:
+            found = list(map(self.live.__getitem__, partitions))
+        return found if not found or min(found) >= 0 else list(map(self.size, partitions))
+
+    def expiry_counts(self, partitions: range) -> tuple[int, int]:
+        """Return the sums of `awaiting_expiry_count` and of `with_deadlines_count`."""
+        first, end = partitions.start, partitions.stop
+        cold = self._cold_expiring[first:end]
+        has_cold = any(cold)
+        if (
+            any(self.with_deadlines[first:end])
+            or any(self._cold_with_deadlines[first:end])
+            or any(self.overdue.counts[first:end])
+            or (has_cold and (min(cold) < 0 or any(self._cold_overdue[first:end])))
+        ):
+            return sum(map(self.awaiting_expiry_count, partitions)), sum(map(self.with_deadlines_count, partitions))
+        return sum(map(len, filter(None, self.volatile[first:end]))) + (sum(cold) if has_cold else 0), 0
+
     def size_of(self, partitions: range) -> int:
         first, end = partitions.start, partitions.stop
-        return max(sum(self.live[first:end]) - sum(self.overdue.counts[first:end]), 0)
+        count = sum(self.live[first:end])
+        return max(count - sum(self.overdue.counts[first:end]), 0) if count else 0
 
     def _expect(self, partition: int, key: bytes, record: bytes) -> None:
         """Schedule a key in the timetable for its expiry, unless it is already scheduled early enough."""

@@ -22,7 +22,7 @@ _NO_KEYS: Final[dict[bytes, int]] = {}
 class Overdue:
     """The overdue keys of a store. Sizes are `entry_bytes`."""
 
-    __slots__ = ("_dropped", "_keys", "before_ms", "counts", "dropped_bytes", "memory_bytes", "waiting")
+    __slots__ = ("_dropped", "_keys", "_zeros", "before_ms", "counts", "dropped_bytes", "memory_bytes", "waiting")
 
     def __init__(self, *, partitions_count: int) -> None:
         self.counts: list[int] = [0] * partitions_count
@@ -30,12 +30,17 @@ class Overdue:
         self._keys: dict[int, dict[bytes, int]] = {}
         """The overdue keys in memory, by partition, with their sizes."""
         self._dropped: list[int] = [0] * partitions_count
+        self._zeros: list[int] = [0] * partitions_count
         self.memory_bytes = 0
         self.dropped_bytes = 0
         """The approximate size of the overdue keys that are only in the tables. These are called *dropped* here."""
         self.before_ms = 0
         self.waiting: set[int] = set()
         """The partitions whose overdue keys wait for a replica. Meanwhile their dropped keys are in no timetable."""
+
+    def has_any(self) -> bool:
+        # Comparing lists is several times faster than `any`.
+        return self.counts != self._zeros
 
     def in_memory(self, partition: int) -> dict[bytes, int]:
         return self._keys.get(partition, _NO_KEYS)

@@ -44,11 +44,45 @@ def requests(world: TappedWorld, name: bytes) -> list[Any]:
     return [msgspec.msgpack.decode(argument) for its_name, argument in sent if its_name == name]
 
 
+def without_spans(_sender: Any, _receiver: Any, _kind: int, body: bytes) -> bytes:
+    """Let peers answer like a release that knows no RPCs on ranges of partitions."""
+    return body.replace(b"\xc4\x04skim", b"\xc4\x04lost").replace(b"\xc4\x05tally", b"\xc4\x05other")
+
+
+def test_equal_replicas_answer_once_for_all_partitions_and_an_earlier_release_for_each() -> None:
+    world, client = filled(3)
+    keys = client("KEYS", "*")
+    assert (client("DBSIZE"), client("RANDOMKEY") in NAMES, sorted(keys)) == (600, True, sorted(NAMES))
+    assert [len(requests(world, name)) for name in (b"skim", b"tally", b"sift", b"census")] == [1, 1, 1, 0]
+    world.change = without_spans
+    assert (client("DBSIZE"), client("KEYS", "*")) == (600, keys)
+    assert (len(requests(world, b"census")), requests(world, b"list")) == (1, [])
+
+
+@pytest.mark.parametrize("count", [3, 5])
+def test_equal_counts_of_different_keys_are_not_trusted(count: int) -> None:
+    world, client = filled(count)
+    store = world.nodes[0].store
+    partition = next(number for number in range(64) if len(store.records(number)) > 1)
+    first, second = list(store.records(partition))[:2]
+    for index, node in enumerate(world.nodes):
+        if node.store.records(partition):
+            key = second if index else first
+            deleted = records.tombstone(stamp=records.stamp_of(node.store.get(key)) + 1, actor=bytes(8))
+            node.store.merge_pairs([key, deleted])
+    assert client("DBSIZE") == len(client("KEYS", "*")) == 598
+
+
 def test_a_page_takes_one_rpc_for_few_partitions_and_no_name_is_sent() -> None:
     world, client = filled(3)
     found = pages(client, "COUNT", 50)
     assert names(found) == sorted(NAMES)
-    assert len(requests(world, b"sift")) == len(found) == 12
+    assert (len(requests(world, b"skim")), len(found), requests(world, b"sift")) == (12, 12, [])
+    assert not any(b"page:" in body for body in world.bodies(frames.RESULT))
+    world.messages.clear()
+    world.change = without_spans
+    assert pages(client, "COUNT", 50) == found
+    assert len(requests(world, b"sift")) == len(found)
     assert sum(len(request[1]) for request in requests(world, b"sift")) <= 64 + 2 * len(found)
     assert sorted(client("KEYS", "*")) == sorted(NAMES)
     assert not any(b"page:" in body for body in world.bodies(frames.RESULT))
@@ -91,7 +125,7 @@ def test_only_a_partition_with_a_matching_key_that_differs_is_listed() -> None:
 def test_a_silent_replica_is_replaced_and_one_that_never_lists_ends_the_command() -> None:
     world, client = filled(3)
     client("SCAN", 0)
-    (silent,) = {receiver for _, receiver, kind, body in world.messages if kind == frames.REQUEST and b"sift" in body}
+    (silent,) = {receiver for _, receiver, kind, body in world.messages if kind == frames.REQUEST and b"skim" in body}
     world.change = lambda sender, _, kind, body: None if (sender, kind) == (silent, frames.RESULT) else body
     assert sorted(client("KEYS", "*")) == sorted(NAMES)
     world.change = lambda _from, _to, _kind, body: body.replace(b"\xc4\x04list", b"\xc4\x04lost")

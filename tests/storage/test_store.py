@@ -209,6 +209,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         assert (store.key_counts.live[partition], store.live_bytes([partition])) == (len(sizes), sum(sizes))
         expiring = [key for key in keys if records.traits(self.stored(key)) & records.WILL_EXPIRE]
         assert store.key_counts.awaiting_expiry_count(partition) == len(expiring)
+        assert store.key_counts.expiry_counts(range(partition, partition + 1))[0] == len(expiring)
         assert (partition in store.trees.spoilt) == (partition in store.residency.unread)
         if not store.tree_changes.count():
             for key in keys:

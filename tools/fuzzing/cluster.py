@@ -325,6 +325,8 @@ def _call_directly(world: World) -> None:
         "random": encode([partition]),
         "scan": encode([[[partition, 0]], 10, b"*", 0]),
         "list": encode([[node.cluster.ring.epoch, []], [[partition, 0]], 10, b"*"]),
+        "skim": encode([[node.cluster.ring.epoch, partition, partition + 1], 0, 10, b"*", 0, True]),
+        "tally": encode([node.cluster.ring.epoch, partition, partition + 1]),
         "keep": encode([key, record]),
         "tree-leaves": encode([partition]),
         "tree-keys": encode([[partition, 0]]),

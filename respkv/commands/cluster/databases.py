@@ -64,7 +64,7 @@ def _size_of_copy(context: Context, holders: Sequence[NodeId], number: int) -> t
         leaders = (table.first_live[first], *table.far_leaders[first])
         return next((live[node] for node in leaders if node in live), max(live.values()))
     details = [_details_on(context, node, number) for node in live]
-    keys, size = _size_of_spread(table.whole, live)
+    keys, size = _size_of_spread(context, live)
     # The leaders count each key once, unless they are changing, or one has not published its count.
     if sum(each.led_partitions for each in details) == table.ring.size:
         keys = sum(each.led_keys for each in details)
@@ -96,13 +96,20 @@ def _holders_of(context: Context, number: int) -> Sequence[NodeId]:
     return _holders_in(context, table.region, number)
 
 
-def _size_of_spread(ring: Ring, sizes: dict[NodeId, tuple[int, int]]) -> tuple[int, int]:
-    """Estimate one copy of a spread database from what some nodes hold, and their shares of the ring."""
+def _copies_by_node(ring: Ring) -> tuple[Counter[NodeId], Counter[NodeId]]:
+    """Return of how many spread partitions each node has all the data, and to how many of them it is written."""
     placements = ring.placements[: ring.size]
-    present = Counter(node for placement in placements for node in placement.present if node in sizes)
-    stored = Counter(node for placement in placements for node in placement.stored if node in sizes)
+    present = Counter(node for placement in placements for node in placement.present)
+    return present, Counter(node for placement in placements for node in placement.stored)
+
+
+def _size_of_spread(context: Context, sizes: dict[NodeId, tuple[int, int]]) -> tuple[int, int]:
+    """Estimate one copy of a spread database from what some nodes hold, and their shares of the ring."""
+    table = context.coordinator.table
+    ring = table.whole
+    present, stored = context.cached("copies by node", table, lambda: _copies_by_node(ring))
     # A node that gets partitions has an unknown part of them, so it only counts if there is no other.
-    chosen = [node for node in present if present[node] == stored[node]] or list(sizes)
+    chosen = [node for node in present if node in sizes and present[node] == stored[node]] or list(sizes)
     held = sum(stored[node] for node in chosen) or ring.size
     columns = zip(*(sizes[node] for node in chosen), strict=True)
     keys, size = (max(sum(column) * ring.size // held, *column) for column in columns)

@@ -80,13 +80,14 @@ def margin_of(
         if any(demand.spare(nodes) == STOPPED for demand in demands)
     ]
     current = table.usable - behind
+    replica_sets = {placement.present for placement in set(ring.placements[firsts.start : firsts.stop])}
     return Margin(
         database=database,
         region=table.region if table.has_regions and not is_linearizable else "",
         nodes=spare,
         critical=sorted(node[:8] for node in critical),
         stopped_by=fatal,
-        current_copies=min(len(current.intersection(each)) for each in {table.primaries(first) for first in firsts}),
+        current_copies=min(len(current.intersection(each)) for each in replica_sets),
     )
 
 
@@ -102,7 +103,7 @@ def _demands(table: RouteTable, firsts: range, *, refusing: Nodes, is_linearizab
     ]
     quorums = cache(lambda size: table.quorums(firsts.start, replicas=size))
     found: defaultdict[tuple[tuple[Need, ...], ...], set[Need]] = defaultdict(set)
-    for placements in {tuple(ring.placements[first] for ring in rings) for first in firsts}:
+    for placements in set(zip(*[ring.placements[firsts.start : firsts.stop] for ring in rings], strict=True)):
         needs = [
             _needs(placement, quorums, usable=table.usable, fallbacks=fallbacks, refusing=refusing)
             for placement, fallbacks in zip(placements, spares, strict=True)

@@ -27,6 +27,7 @@ from respkv.commands.cluster.members import map_ports, near_members, state_name
 from respkv.commands.shared.ports import offered_ports, slot_masters
 from respkv.config.founders import is_wildcard
 from respkv.config.ports import SHARD
+from respkv.coordinator.route_table import RouteTable
 from respkv.engine.context import Request
 from respkv.engine.declare import command, container
 from respkv.ids import NodeId
@@ -44,6 +45,12 @@ Nodes = TypeVar("Nodes")
 container("CLUSTER", group="cluster", since="3.0.0")
 
 
+def _served_and_dead(table: RouteTable, ring_size: int) -> tuple[int, int]:
+    """Return how many partitions have a quorum, and how many have no live replica."""
+    unserved = [partition for partition, route in enumerate(table.routes[:ring_size]) if not route.has_quorum()]
+    return ring_size - len(unserved), sum(table.usable.isdisjoint(table.primaries(each)) for each in unserved)
+
+
 @command("CLUSTER|INFO", flags="stale", since="3.0.0", tips="nondeterministic_output")
 def cluster_info(request: Request) -> bytes:
     """Returns information about the state of a node."""
@@ -52,9 +59,7 @@ def cluster_info(request: Request) -> bytes:
     ring = table.ring if context.cluster.far_members else context.cluster.ring
     slots_count = SLOT_COUNT if ring.epoch else 0
     width = slots_count // ring.size
-    unserved = [partition for partition, route in enumerate(table.routes[: ring.size]) if not route.has_quorum()]
-    served = ring.size - len(unserved)
-    dead = sum(table.usable.isdisjoint(table.primaries(partition)) for partition in unserved)
+    served, dead = context.cached("served", (table, ring.size), lambda: _served_and_dead(table, ring.size))
     # ioredis does not connect while the state is `fail`, so one shard without a majority would stop all others.
     is_ok = served > 0 if ring.shards else served == ring.size
     statistics = context.membership.statistics

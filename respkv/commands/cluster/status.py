@@ -85,12 +85,16 @@ def respkv_status(request: Request) -> bytes:
     return bulk(msgspec.json.encode(status))
 
 
+def _owned_shares(ring: Ring) -> Counter[NodeId]:
+    shares = [replicas for region in ring.regions for replicas in shares_in(ring, region)]
+    return Counter(ring.members[replicas[0]].node for replicas in shares if replicas)
+
+
 def _describe_nodes(request: Request, members: dict[NodeId, MemberView]) -> list[Node]:
     context = request.context
     ring, standing = context.cluster.ring, standings(context)
     down = {node for node, member in members.items() if state_name(member) == "down"}
-    shares = [replicas for region in ring.regions for replicas in shares_in(ring, region)]
-    owned = Counter(ring.members[replicas[0]].node for replicas in shares if replicas)
+    owned = context.cached("owned shares", ring.encoded, lambda: _owned_shares(ring))
     outstanding, behind = context.live.hints_outstanding(), context.live.behind()
     zones, ports = {member.node: member.zone for member in ring.members}, ports_for(request, members)
     fitness, nodes = context.membership.fitness, []

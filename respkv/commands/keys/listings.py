@@ -7,6 +7,8 @@ Rule 1: a replica lists deleted and expired keys as well, because another one ma
 Rule 2: values are not sent. The identities of two copies nearly always show which one is newer. If they do not, the key
 is disputed, and has to be read like any other.
 Rule 3: nearly always the replicas agree. So at first only one of them sends names, and all send digests ("sift").
+Rule 4: if a range of partitions has the same readers, each answers once for the whole range ("skim", "tally"). The
+partitions are asked one by one only if these answers differ, or if a reader does not know the RPC.
 """
 
 from __future__ import annotations
@@ -25,6 +27,10 @@ from respkv.versions.records import is_collection, is_plain, newest_stamp_of
 
 PIECE_ROWS_MAX = 500
 """The most rows that a node looks at in one round."""
+SKIMMED_ROWS_MAX = 2500
+"""The same for "skim", if all rows are in memory."""
+WINDOW_MAX: Final = 256
+"""The most partitions to ask for one by one in a round, or to read from disk."""
 PIECE_BYTES_MAX = 256 * 1024
 """After this many bytes of keys a node ends its part of a round."""
 RANDOM_ROWS = 16
@@ -72,6 +78,39 @@ class SiftRequest(msgspec.Struct, array_like=True):
     kind: int
     named: list[int]
     """The partitions of which the caller wants the names from this node."""
+
+
+class Span(msgspec.Struct, array_like=True):
+    """The partitions from `first` to before `end`. The node that is asked has to hold them all."""
+
+    epoch: int
+    """The epoch of the caller's ring."""
+    first: int
+    end: int
+
+
+class SkimRequest(msgspec.Struct, array_like=True):
+    """The RPC "skim", which returns one `Sifted` for consecutive partitions, as far as the limit allows.
+
+    The `partition` of the answer is the last one that was looked at.
+    """
+
+    span: Span
+    first_hash: int
+    limit: int
+    pattern: bytes | None
+    kind: int
+    is_named: bool
+    """Whether the caller wants the names from this node."""
+
+
+class Tally(msgspec.Struct, array_like=True):
+    """The sum of a `PartitionCount`, and digests of its two lists."""
+
+    count: Annotated[int, msgspec.Meta(ge=0)]
+    counts_digest: int
+    roots_digest: int | None
+    """None if a tree is not up to date."""
 
 
 class CountRequest(msgspec.Struct, array_like=True):
@@ -130,6 +169,8 @@ def _decode_sum(answer: bytes) -> int:
 
 
 SIFT: Final = RpcMethod("sift", argument=packed(SiftRequest), answer=packed(list[Sifted]))
+SKIM: Final = RpcMethod("skim", argument=packed(SkimRequest), answer=packed(Sifted))
+TALLY: Final = RpcMethod("tally", argument=packed(Span), answer=packed(Tally))
 LIST: Final = RpcMethod("list", argument=packed(ListRequest), answer=packed(list[Listing]))
 COUNT: Final = RpcMethod("census", argument=packed(CountRequest), answer=packed(PartitionCount))
 # Nodes of release 0.1.0 know only these:

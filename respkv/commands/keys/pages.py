@@ -6,8 +6,8 @@ from bisect import bisect_left
 from collections.abc import Callable, Generator, Iterable, Sequence
 from typing import Any, Final
 
-from respkv.commands.keys.listings import PIECE_ROWS_MAX, KeysAnswer
-from respkv.commands.keys.partition_walk import WINDOW_MAX, Walk
+from respkv.commands.keys.listings import PIECE_ROWS_MAX, WINDOW_MAX, KeysAnswer
+from respkv.commands.keys.partition_walk import Walk
 from respkv.databases import shown
 from respkv.storage.hash_trees import HASH_MAX
 from respkv.transport.steps import Step
@@ -51,6 +51,8 @@ class Page:
         """Look at about `count` rows."""
         wanted, window_min = min(count, SCAN_KEYS_MAX), 1
         while self._index < len(self._partitions) and self._looked_at < wanted and self._found_bytes < SCAN_BYTES_MAX:
+            if (yield from self._skim(wanted - self._looked_at)):
+                continue
             rows = min(wanted - self._looked_at, PIECE_ROWS_MAX)
             window = self._window(rows, window_min)
             if self._walk.context.cluster.ring.linearizable:
@@ -58,6 +60,22 @@ class Page:
             pieces = yield from self._walk.round(window, limit=rows)
             self._take(pieces, wanted)
             window_min = max(2 * window_min, WINDOW_MIN) if window_min < WINDOW_MAX else WINDOW_MAX
+
+    def _skim(self, rows: int) -> Generator[Step, Any, bool]:
+        """Try to read on with one piece for many partitions. Returns whether that worked."""
+        ring, partition = self._walk.context.cluster.ring, self._partitions[self._index]
+        if ring.linearizable:
+            if ring.group_of(partition) != ring.group_of(self._partitions[-1]):
+                return False
+            yield from self._enter_groups({partition: self._first_hash})
+        piece = yield from self._walk.skim(
+            self._partitions, partition=partition, first_hash=self._first_hash, limit=rows
+        )
+        if piece is None:
+            return False
+        self._index += piece.partition - partition
+        self._take([piece], self._looked_at + rows)
+        return True
 
     def _enter_groups(self, window: dict[int, int]) -> Generator[Step, Any, dict[int, int]]:
         """Pass the barriers of the first groups in a window, and return the positions in these groups.

@@ -22,12 +22,16 @@ from respkv.cluster.published import FORMAT, SURVEY
 from respkv.commands.keys import listings
 from respkv.commands.keys.listings import (
     PIECE_ROWS_MAX,
+    WINDOW_MAX,
     KeysAnswer,
     Listing,
     ListRequest,
     Role,
     ScanRequest,
+    Sifted,
     SiftRequest,
+    SkimRequest,
+    Span,
 )
 from respkv.commands.shared.ports import slot_masters
 from respkv.coordinator.routes import Route
@@ -39,13 +43,13 @@ from respkv.engine.plans.cross_partition import lead_or_raise
 from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.storage.hash_trees import HASH_MAX
+from respkv.transport.rpc_methods import UNKNOWN_RPC
 from respkv.transport.steps import Pause, Rpc, Step
 from respkv.versions.records import is_well_formed
 
-WINDOW_MAX: Final = 256
-"""The most partitions to ask for in one round."""
 FAILURES_MAX: Final = 3
 RETRY_S: Final = 0.1
+SPAN_RPCS: Final = (listings.SKIM.name, listings.TALLY.name)
 
 Readers = tuple[NodeId, ...]
 """The nodes that are asked for a partition."""
@@ -64,8 +68,21 @@ def spread_in_scope(request: Request) -> Sequence[int]:
     """Return the partitions of the spread database that this node answers for in the mode of a client."""
     context, mode = request.context, request.mode
     if mode.divides_keys:
-        return [partition for partition, master in enumerate(slot_masters(context, mode)) if master == context.me]
+        masters = slot_masters(context, mode)
+        led: list[int] = context.cached(f"led {mode.kind}", masters, partial(_led_by, context.me, masters))
+        return led
     return range(context.coordinator.table.ring.size)
+
+
+def _led_by(node: NodeId, masters: Sequence[NodeId]) -> list[int]:
+    return [partition for partition, master in enumerate(masters) if master == node]
+
+
+def _by_route(routes: list[Route], partitions: Iterable[int]) -> dict[Route, list[int]]:
+    found: defaultdict[Route, list[int]] = defaultdict(list)
+    for partition in partitions:
+        found[routes[partition]].append(partition)
+    return found
 
 
 def shares_of(groups: Groups) -> dict[NodeId, list[int]]:
@@ -85,6 +102,7 @@ class Walk:
         "_avoided",
         "_failures",
         "_kind",
+        "_may_span",
         "_partner",
         "_pattern",
         "_prompt",
@@ -100,6 +118,8 @@ class Walk:
         self._kind = kind
         self._avoided: set[NodeId] = set()
         self._failures = 0
+        self._may_span = True
+        """Whether it is still worth asking for ranges of partitions."""
         self._prompt: frozenset[NodeId] = frozenset()
         """The nodes that were no suspects when the readers were last chosen."""
         self._asks_fallback = False
@@ -115,10 +135,7 @@ class Walk:
         Also returns whether any reader has an earlier release. Then all have to be asked by its calls, which only
         primaries answer.
         """
-        context, routes = self.context, self.context.coordinator.table.routes
-        by_route: defaultdict[Route, list[int]] = defaultdict(list)
-        for partition in partitions:
-            by_route[routes[partition]].append(partition)
+        context, by_route = self.context, self._routes_of(partitions)
         if unavailable := sum(len(numbers) for route, numbers in by_route.items() if not route.primaries_up):
             raise NoQuorumError(f"no replica of {unavailable} partitions is up; the answer would be incomplete")
         for numbers in by_route.values():
@@ -134,6 +151,33 @@ class Walk:
             asked = tuple([node for node in readers if node in route.primary_set]) if is_mixed else readers
             groups.setdefault(asked, []).extend(by_route[route])
         return groups, is_mixed
+
+    def _routes_of(self, partitions: Iterable[int]) -> dict[Route, list[int]]:
+        """Return the partitions by their routes. The result may be cached, and must not be changed."""
+        context, table = self.context, self.context.coordinator.table
+        found: dict[Route, list[int]]
+        if isinstance(partitions, range):
+            # Only whole databases come as ranges, so the cache has few entries.
+            found = context.cached(
+                f"routes {partitions.start}", (table, partitions), partial(_by_route, table.routes, partitions)
+            )
+        elif isinstance(partitions, list) and len(partitions) > WINDOW_MAX:
+            found = context.cached("routes", (table, partitions.copy()), partial(_by_route, table.routes, partitions))
+        else:
+            found = _by_route(table.routes, partitions)
+        return found
+
+    def span_readers(self, database: Sequence[int]) -> Readers:
+        """Return the primaries that can answer for all partitions of a database at once, if there are any.
+
+        Raises NoQuorumError.
+        """
+        if not self._may_span or self._failures or not isinstance(database, range):
+            return ()
+        if len(self._routes_of(database)) != 1:
+            return ()
+        groups, is_mixed = self.groups(database)
+        return next(iter(groups)) if not is_mixed and self._may_sift(groups) else ()
 
     def _choose(self, route: Route, *, behind: frozenset[NodeId]) -> Readers:
         """Return R nodes. At least one is a primary, because a fallback does not know what it lacks."""
@@ -164,13 +208,41 @@ class Walk:
                 self._partner = node
         return tuple(chosen)
 
-    def role_of(self, node: NodeId, partitions: Iterable[int]) -> Role:
+    def role_of(self, node: NodeId, partitions: Sequence[int]) -> Role:
         table = self.context.coordinator.table
+        if all(node in route.primary_set for route in set(map(table.routes.__getitem__, partitions))):
+            return Role(table.ring.epoch, [])
         return Role(
             table.ring.epoch, [partition for partition in partitions if node not in table.routes[partition].primary_set]
         )
 
     # --- Rounds.
+
+    def skim(
+        self, database: Sequence[int], *, partition: int, first_hash: int, limit: int
+    ) -> Generator[Step, Any, KeysAnswer | None]:
+        """Return the keys from a position on as one piece, whose `partition` is the last one that it covers.
+
+        Returns None if the readers do not agree, or cannot be asked this way. Then go on with `round`.
+        """
+        readers = self.span_readers(database)
+        if not readers:
+            return None
+        span = Span(self.context.coordinator.table.ring.epoch, partition, database[-1] + 1)
+        requests = {
+            node: SkimRequest(span, first_hash, limit, self._pattern, self._kind, node == readers[0])
+            for node in readers
+        }
+        answers = yield from self.ask(listings.SKIM.to_each(requests, check=partial(_check_skimmed, span, first_hash)))
+        ends = {(each.partition, each.next_hash, each.digest) for each in answers.values()}
+        if len(answers) < len(readers) or len(ends) > 1:
+            self._may_span = False
+            return None
+        if readers == (self.context.me,):
+            # Otherwise, waiting for another node has ended the turn.
+            yield Pause(self.context.turn.now)
+        piece: KeysAnswer = answers[readers[0]]
+        return piece
 
     def round(self, positions: Mapping[int, int], *, limit: int) -> Generator[Step, Any, list[KeysAnswer]]:
         """Ask for keys from these positions on (partition: first hash). Returns pieces in the order of partitions.
@@ -268,6 +340,9 @@ class Walk:
         answers: dict[NodeId, Any] = yield step
         good = {node: answer for node, answer in answers.items() if answer is not None and not is_error(answer)}
         failed = answers.keys() - good.keys()
+        if step.name in SPAN_RPCS:
+            # Such a reader has not failed. It is asked again, for single partitions.
+            failed = {node for node in failed if not _declines(answers[node])}
         self._failures = self._failures + 1 if failed else 0
         if failed:
             self._avoided |= failed
@@ -287,6 +362,11 @@ class Walk:
                 # soon.
                 yield Pause(self.context.turn.now + RETRY_S)
         return good
+
+
+def _declines(answer: bytes | None) -> bool:
+    """Return whether a reader does not know an RPC on a range, or would have to wait to answer it."""
+    return answer is not None and (answer == UNKNOWN_RPC or answer.startswith(b"-LOADING"))
 
 
 def _are_all(groups: Groups, node: NodeId) -> bool:
@@ -346,6 +426,12 @@ def _check_listings(positions: Mapping[int, int], answer: Sequence[Listing]) -> 
             map(is_well_formed, each.identities)
         ):
             raise PeerProtocolError("lists malformed records")
+
+
+def _check_skimmed(span: Span, first_hash: int, piece: Sifted) -> None:
+    """Raise PeerProtocolError for an impossible answer to SKIM."""
+    positions = {piece.partition: first_hash if piece.partition == span.first else 0}
+    _check_pieces(positions if span.first <= piece.partition < span.end else {}, [piece])
 
 
 def _check_pieces(positions: Mapping[int, int], pieces: Sequence[KeysAnswer]) -> None:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Sequence
 from functools import partial
+from itertools import compress
 from typing import Any
 
 from respkv import formats
 from respkv.commands.keys import on_leader
-from respkv.commands.keys.key_counts import ask_counts, count_keys
-from respkv.commands.keys.listings import PIECE_ROWS_MAX, RANDOM_ROWS
+from respkv.commands.keys.key_counts import count_keys, estimate_sizes
+from respkv.commands.keys.listings import PIECE_ROWS_MAX, RANDOM_ROWS, SKIMMED_ROWS_MAX
 from respkv.commands.keys.pages import Page
 from respkv.commands.keys.partition_walk import Walk, partitions_in_scope, spread_in_scope
 from respkv.commands.shared.options import parse_mode
@@ -41,18 +42,34 @@ FLUSHED_PER_WRITE = 500
 )
 def keys(request: Request) -> Steps:
     """Returns all key names that match a pattern."""
-    context, pending = request.context, dict.fromkeys(partitions_in_scope(request), 0)
-    yield from pass_barrier(request, pending)
+    context, partitions = request.context, partitions_in_scope(request)
+    yield from pass_barrier(request, partitions)
     walk = Walk(request, pattern=parse_pattern(request.words[1]))
     size_max = context.settings.client_output_buffer_limit.normal.hard_bytes
     count = size = 0
     parts: list[bytes] = []
-    while pending:
-        found = [key for piece in (yield from walk.next_pieces(pending)) for key in piece.keys]
+
+    def add(found: list[bytes]) -> None:
+        nonlocal count, size
         parts.append(b"".join(map(bulk, map(shown, found))))
         count, size = count + len(found), size + len(parts[-1])
         if 0 < size_max < size:
             raise OverloadedError("the reply would be longer than client-output-buffer-limit allows; use SCAN")
+
+    index = first_hash = 0
+    while index < len(partitions):
+        piece = yield from walk.skim(
+            partitions, partition=partitions[index], first_hash=first_hash, limit=SKIMMED_ROWS_MAX
+        )
+        if piece is None:
+            break
+        add(piece.keys)
+        index, first_hash = piece.partition - partitions[0] + (piece.next_hash is None), piece.next_hash or 0
+    pending = dict.fromkeys(partitions[index:], 0)
+    if pending:
+        pending[partitions[index]] = first_hash
+    while pending:
+        add([key for each in (yield from walk.next_pieces(pending)) for key in each.keys])
     return b"*%d\r\n" % count + b"".join(parts)
 
 
@@ -121,25 +138,49 @@ def randomkey(request: Request) -> Steps:
     """Returns a random key name from the database."""
     walk, rng, partitions = Walk(request), request.context.rng, partitions_in_scope(request)
     yield from pass_barrier(request, partitions)
-    counts = yield from ask_counts(walk, partitions)
-    weights = {
-        number: max(counted.counts) / len(group)
-        for group, counted in counts.items()
-        if any(counted.counts)
-        for number in group
-    }
+    if found := (yield from _sample_by_own_sizes(walk, partitions)):
+        return bulk(shown(rng.choice(found)))
+    sizes = yield from estimate_sizes(walk, partitions)
+    weights = dict(compress(sizes.items(), sizes.values()))
     if not weights:
         return request.nil
     (first,) = rng.choices(list(weights), weights=list(weights.values()))
-    pieces = yield from walk.round({first: rng.getrandbits(64)}, limit=RANDOM_ROWS)
-    # The hash may be behind the last key, and keys may be deleted or expired. Then go on through all partitions, in
-    # growing steps.
+    if found := (yield from _sample(walk, first, size=weights[first])):
+        return bulk(shown(rng.choice(found)))
+    # The keys may be deleted or expired. Then go on through all partitions, in growing steps.
     pending = dict.fromkeys([first, *rng.sample(list(weights), len(weights))], 0)
     limit = RANDOM_ROWS
-    while not (found := [key for piece in pieces for key in piece.keys]) and pending:
-        pieces = yield from walk.next_pieces(pending, limit=limit)
+    while not found and pending:
+        found = [key for piece in (yield from walk.next_pieces(pending, limit=limit)) for key in piece.keys]
         limit = min(2 * limit, PIECE_ROWS_MAX)
     return bulk(shown(rng.choice(found))) if found else request.nil
+
+
+def _sample_by_own_sizes(walk: Walk, partitions: Sequence[int]) -> Generator[Step, Any, list[bytes]]:
+    """Return some keys of a random partition, if this node is a reader of all and so need not ask for their sizes."""
+    context = walk.context
+    if context.me not in walk.span_readers(partitions) or context.store.residency.has_unread(partitions):
+        return []
+    sizes = context.store.key_counts.sizes(partitions)
+    if context.me in context.live.behind() or not any(sizes):
+        return []
+    (chosen,) = context.rng.choices(partitions, weights=sizes)
+    return (yield from _sample(walk, chosen, size=sizes[chosen - partitions[0]]))
+
+
+def _sample(walk: Walk, partition: int, *, size: float) -> Generator[Step, Any, list[bytes]]:
+    """Return the keys among a few rows at a random place of a partition with about `size` keys."""
+    if size <= RANDOM_ROWS:
+        pieces = yield from walk.round({partition: 0}, limit=2 * RANDOM_ROWS)
+        # If tombstones have filled the piece, the keys behind it need a chance as well.
+        if pieces and pieces[0].next_hash is None:
+            return pieces[0].keys
+    # The random hash may be behind the last key.
+    for first_hash in (walk.context.rng.getrandbits(64), 0):
+        pieces = yield from walk.round({partition: first_hash}, limit=RANDOM_ROWS)
+        if pieces and pieces[0].keys:
+            return pieces[0].keys
+    return []
 
 
 at_leader("KEYS")(on_leader.keys)
@@ -238,6 +279,12 @@ def _delete_piece(deletions: list[list[bytes]]) -> Generator[Step, Any, None]:
 def pass_barrier(request: Request, partitions: Iterable[int]) -> Generator[Step, Any, None]:
     """Bring the last writes of linearizable partitions into the stores of their replicas, which list the keys."""
     ring = request.context.cluster.ring
-    groups = {ring.group_of(partition) for partition in partitions} if ring.linearizable else ()
+    if not ring.linearizable:
+        return
+    if isinstance(partitions, range) and partitions:
+        # The groups of a database have consecutive partitions and consecutive numbers.
+        groups = set(range(ring.group_of(partitions[0]), ring.group_of(partitions[-1]) + 1))
+    else:
+        groups = set(map(ring.group_of, partitions))
     if barriers := [[BARRIER, key_of_group(group)] for group in ring.deciding if group in groups]:
         yield from lead_or_raise(barriers)

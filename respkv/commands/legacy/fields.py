@@ -52,7 +52,9 @@ def info_fields(context: Context, section: str) -> dict[str, Any]:
         behind = str(context.membership.application_value(context.me, BEHIND) or "")
         return {"pairs_marked": len(behind.split(",")) if behind else 0}
     if section == "ring":
-        return {"ring_hash": ring_hash(context.cluster.ring), "ring_conflicts": len(context.live.with_other_ring())}
+        ring = context.cluster.ring
+        digest = context.cached("ring hash", ring.encoded, lambda: ring_hash(ring))
+        return {"ring_hash": digest, "ring_conflicts": len(context.live.with_other_ring())}
     return {}
 
 

@@ -90,10 +90,12 @@ def _format(name: str, fields: Fields) -> str:
     """A field whose value is a list has a line for each item."""
     lines = [f"# {name.upper() if name in {'cpu', 'tls'} else name.capitalize()}"]
     for field, value in fields.items():
-        for each in value if isinstance(value, list) else [value]:
-            text = f"{each:.2f}" if isinstance(each, float) else str(each)
-            lines.append(printable(f"{field}:{text}"))
-    return "".join(f"{line}\r\n" for line in lines)
+        if type(value) is int or type(value) is str:
+            lines.append(f"{field}:{value}")
+        else:
+            items = value if isinstance(value, list) else [value]
+            lines += [f"{field}:{each:.2f}" if isinstance(each, float) else f"{field}:{each!s}" for each in items]
+    return "\r\n".join(lines if "".join(lines).isprintable() else map(printable, lines)) + "\r\n"
 
 
 def human(count: int) -> str:

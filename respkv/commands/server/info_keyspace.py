@@ -12,11 +12,11 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Mapping
 from contextlib import suppress
-from itertools import chain, islice
+from itertools import chain, compress, islice
 from typing import Any
 
 from respkv.commands.cluster.databases import published_counts
-from respkv.commands.keys.key_counts import ask_counts
+from respkv.commands.keys.key_counts import estimate_sizes
 from respkv.commands.keys.partition_walk import Walk
 from respkv.commands.keys.scan import pass_barrier
 from respkv.databases import DATABASES
@@ -57,12 +57,10 @@ def count_databases(request: Request) -> Generator[Step, Any, dict[int, int]]:
     with suppress(ClientError):
         yield from pass_barrier(request, asked)
     try:
-        answers = yield from ask_counts(walk, asked)
+        sizes = yield from estimate_sizes(walk, asked)
     except ClientError:
         return {}
-    # Of replicas that differ, one may have missed the only write.
-    counts = {group[0]: max(answer.counts) for group, answer in answers.items()}
-    return {number: sum(counts.get(each, 0) for each in partitions) for number, partitions in readable.items()}
+    return {number: round(sum(map(sizes.__getitem__, partitions))) for number, partitions in readable.items()}
 
 
 def _numbers(context: Context) -> range:
@@ -86,14 +84,16 @@ def _own_counts(context: Context, number: int) -> tuple[int, int, int]:
     keys = counts.size_of(partitions) + context.store.residency.unread_size(partitions)[0]
     if not keys:
         return 0, 0, 0
-    return keys, sum(map(counts.awaiting_expiry_count, partitions)), sum(map(counts.with_deadlines_count, partitions))
+    return keys, *counts.expiry_counts(partitions)
 
 
 def _lines(context: Context, found: Mapping[int, tuple[int, int, int]]) -> dict[str, str]:
-    fields = {}
+    fields, counts = {}, context.store.key_counts
     for number, (keys, expires, subexpiry) in found.items():
         if keys:
-            ttl_ms = _mean_ttl_ms(context, map(context.store.key_counts.expiring, _partitions(context, number)))
+            partitions = _partitions(context, number)
+            timed = compress(partitions, counts.volatile[partitions.start : partitions.stop])
+            ttl_ms = _mean_ttl_ms(context, map(counts.expiring, timed))
             fields[f"db{number}"] = f"keys={keys},expires={expires},avg_ttl={ttl_ms},subexpiry={subexpiry}"
     return fields
 

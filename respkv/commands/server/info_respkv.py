@@ -189,6 +189,15 @@ def _hints(context: Context) -> Fields:
     }
 
 
+def _partitions(context: Context) -> Fields:
+    size, table = context.cluster.ring.size, context.coordinator.table
+    return {
+        "partitions_held": sum(table.holds[:size]),
+        "partitions_led": table.first_live[:size].count(context.me),
+        "partitions_without_node": sum(table.usable.isdisjoint(table.primaries(number)) for number in range(size)),
+    }
+
+
 def _ring(context: Context) -> Fields:
     ring, membership, table = context.cluster.ring, context.membership, context.coordinator.table
     statistics, change = membership.statistics, change_progress(context)
@@ -198,9 +207,7 @@ def _ring(context: Context) -> Fields:
         "ring_members": len(ring.members),
         "ring_change": f"stage={change.stage},partitions={change.partitions},copies={change.copies}" if change else "",
         "partitions_owned": ring.owned_counts.get(context.me, 0),
-        "partitions_held": sum(table.holds[: ring.size]),
-        "partitions_led": table.first_live[: ring.size].count(context.me),
-        "partitions_without_node": sum(table.usable.isdisjoint(table.primaries(number)) for number in range(ring.size)),
+        **context.cached("partition fields", (table, ring.size), lambda: _partitions(context)),
         "membership_protocol": context.settings.membership_protocol,
         "suspicions": statistics.suspicions_total,
         "downs": statistics.downs_total,

@@ -72,9 +72,10 @@ def _databases(context: Context) -> dict[str, dict[str, int]]:
     store, found = context.store, {}
     for database in range(DATABASES):
         partitions = store.layout.partitions_behind(context.prefix_for(database))
-        if any(store.key_counts.live[partition] for partition in partitions):
-            records_count = sum(len(store.records(partition)) for partition in partitions)
-            expires = sum(sys.getsizeof(keys) for each in partitions if (keys := store.key_counts.volatile[each]))
+        part = slice(partitions.start, partitions.stop)
+        if any(store.key_counts.live[part]):
+            records_count = sum(map(len, store.shards[part]))
+            expires = sum(map(sys.getsizeof, filter(None, store.key_counts.volatile[part])))
             found[f"db.{database}"] = {
                 "overhead.hashtable.main": records_count * ENTRY_OVERHEAD_BYTES,
                 "overhead.hashtable.expires": expires,

@@ -11,6 +11,7 @@ from operator import itemgetter
 from typing import Any
 
 import msgspec
+from xxhash import xxh3_64_intdigest
 
 from respkv.background.local_node import LocalNode
 from respkv.background.rows import Rows
@@ -24,7 +25,9 @@ from respkv.commands.keys.listings import (
     RANDOM_ROWS,
     SCAN,
     SIFT,
+    SKIM,
     SUM,
+    TALLY,
     CountRequest,
     KeysAnswer,
     Listing,
@@ -33,6 +36,9 @@ from respkv.commands.keys.listings import (
     Role,
     ScanRequest,
     SiftRequest,
+    SkimRequest,
+    Span,
+    Tally,
 )
 from respkv.databases import shown
 from respkv.datatypes.types.unions import view_of
@@ -57,8 +63,9 @@ def _are_below(numbers: Sequence[int], end: int) -> bool:
     return not numbers or (min(numbers) >= 0 and max(numbers) < end)
 
 
-def _check_search(wanted: ListRequest | ScanRequest | SiftRequest) -> None:
-    if not _are_below(list(map(itemgetter(1), wanted.positions)), HASH_MAX + 1):
+def _check_search(wanted: ListRequest | ScanRequest | SiftRequest | SkimRequest) -> None:
+    hashes = [wanted.first_hash] if isinstance(wanted, SkimRequest) else list(map(itemgetter(1), wanted.positions))
+    if not _are_below(hashes, HASH_MAX + 1):
         raise PeerProtocolError("a hash of more than 64 bits")
     if wanted.pattern is not None:
         # Raise the error for an invalid pattern here, and not later, when rows arrive from the tables.
@@ -66,7 +73,7 @@ def _check_search(wanted: ListRequest | ScanRequest | SiftRequest) -> None:
 
 
 class Scans:
-    """Serves the RPCs "census", "sift", "list" and "key", and for earlier releases "count", "scan" and "random"."""
+    """Serves the RPCs of `commands.keys.listings`, and "key"."""
 
     def __init__(self, local: LocalNode, *, rng: random.Random) -> None:
         self._local = local
@@ -76,6 +83,8 @@ class Scans:
         return [
             COUNT.served_by(self._key_counts),
             SIFT.served_by(self._sift),
+            SKIM.served_by(self._skim),
+            TALLY.served_by(self._tally),
             LIST.served_by(self._list),
             KEY_STATE.served_by(self._key),
             SUM.served_by(self._count),
@@ -100,11 +109,41 @@ class Scans:
             is_current = store.update_trees(CHANGES_PER_CHECK) or store.tree_changes.are_up_to_date(look)
         self._check_role(wanted.role, wanted.partitions)
         self._check_counted(wanted.partitions)
-        size, trees = store.key_counts.size, store.trees
-        roots = [
-            trees.roots[number] if is_current and number not in trees.spoilt else None for number in wanted.partitions
-        ]
-        return COUNT.encode_answer(PartitionCount([size(number) for number in wanted.partitions], roots))
+        trees, partitions = store.trees, wanted.partitions
+        roots: list[int | None]
+        if not is_current:
+            roots = [None] * len(partitions)
+        elif trees.spoilt:
+            roots = [None if number in trees.spoilt else trees.roots[number] for number in partitions]
+        else:
+            roots = list(map(trees.roots.__getitem__, partitions))
+        return COUNT.encode_answer(PartitionCount(store.key_counts.sizes(partitions), roots))
+
+    def _tally(self, request: RpcRequest, span: Span) -> None:
+        """Return the number of keys in a range of partitions. Unlike "census", this never waits."""
+        store, partitions = self._local.store, range(span.first, span.end)
+        self._check_span(span)
+        self._check_counted(partitions)
+        is_current = store.update_trees(CHANGES_PER_COUNT) and not any(map(partitions.__contains__, store.trees.spoilt))
+        counts = store.key_counts.sizes(partitions)
+        roots_digest = xxh3_64_intdigest(store.trees.roots[span.first : span.end].tobytes()) if is_current else None
+        counts_digest = xxh3_64_intdigest(msgspec.msgpack.encode(counts))
+        request.answer(TALLY.encode_answer(Tally(sum(counts), counts_digest, roots_digest)))
+
+    def _skim(self, request: RpcRequest, wanted: SkimRequest) -> None:
+        """Return the names and the digest of a range of partitions, for `commands.keys.partition_walk`."""
+        _check_search(wanted)
+        if wanted.limit < 1:
+            raise PeerProtocolError("a limit of no rows")
+        self._check_span(wanted.span)
+        self._local.operations.start(self._find_skimmed(wanted), on_done=request.answer)
+
+    def _find_skimmed(self, wanted: SkimRequest) -> Steps:
+        local = self._local
+        piece = yield from Sieve(wanted, store=local.store, reader=local.rows, turn=local.turn).one_piece(wanted)
+        # The ring may have changed while the tables were read.
+        self._check_span(wanted.span)
+        return SKIM.encode_answer(piece)
 
     def _sift(self, request: RpcRequest, wanted: SiftRequest) -> None:
         """Return the names and digests of some partitions, for `commands.keys.partition_walk`."""
@@ -115,7 +154,7 @@ class Scans:
 
     def _find_sifted(self, wanted: SiftRequest, partitions: list[int]) -> Steps:
         local = self._local
-        pieces = yield from Sieve(wanted, store=local.store, reader=local.rows, turn=local.turn).pieces()
+        pieces = yield from Sieve(wanted, store=local.store, reader=local.rows, turn=local.turn).pieces(wanted)
         # The ring may have changed while the tables were read.
         self._check_role(wanted.role, partitions[: len(pieces)])
         return SIFT.encode_answer(pieces)
@@ -223,6 +262,12 @@ class Scans:
             raise ClientError("this node has a newer ring")
         self._check_held(partitions, stands_in=frozenset(role.stands_in))
 
+    def _check_span(self, span: Span) -> None:
+        holds = self._local.replica.holds
+        self._check_role(Role(span.epoch, []), ())
+        if not 0 <= span.first < span.end <= len(holds) or not all(holds[span.first : span.end]):
+            raise ClientError("this node does not hold all of these partitions")
+
     def _check_held(self, partitions: Sequence[int], *, stands_in: frozenset[int] = frozenset()) -> None:
         holds = self._local.replica.holds
         if self._local.replica.rebuilding:
@@ -230,6 +275,6 @@ class Scans:
         if (
             len(partitions) > len(holds)
             or not _are_below(partitions, len(holds))
-            or not all(map(holds.__getitem__, set(partitions) - stands_in))
+            or not all(map(holds.__getitem__, set(partitions) - stands_in if stands_in else partitions))
         ):
             raise ClientError("this node does not hold all of these partitions")

@@ -1,4 +1,4 @@
-"""Goes through the rows of partitions for the RPC "sift", which SCAN and KEYS send. Pure.
+"""Goes through the rows of partitions for the RPCs "sift" and "skim", which SCAN and KEYS send. Pure.
 
 This is the replica's side. It filters keys by pattern and type, and returns a digest with which the coordinator sees
 whether the replicas agree (see `commands.keys.listings`).
@@ -16,7 +16,15 @@ from typing import Any
 from xxhash import xxh64_intdigest
 
 from respkv.background.rows import RowReader, Rows
-from respkv.commands.keys.listings import PIECE_BYTES_MAX, PIECE_ROWS_MAX, Sifted, SiftRequest
+from respkv.commands.keys.listings import (
+    PIECE_BYTES_MAX,
+    PIECE_ROWS_MAX,
+    SKIMMED_ROWS_MAX,
+    WINDOW_MAX,
+    Sifted,
+    SiftRequest,
+    SkimRequest,
+)
 from respkv.databases import shown
 from respkv.resp.glob import longest_literal, matches
 from respkv.storage.hash_trees import item_hash
@@ -29,12 +37,10 @@ from respkv.versions.records import is_visible, kind_of
 class Sieve:
     """Answers one request."""
 
-    def __init__(self, wanted: SiftRequest, *, store: Store, reader: RowReader, turn: Turn) -> None:
+    def __init__(self, wanted: SiftRequest | SkimRequest, *, store: Store, reader: RowReader, turn: Turn) -> None:
         self._store = store
         self._reader = reader
         self._turn = turn
-        self._positions: list[tuple[int, int]] = wanted.positions
-        self._named: set[int] = set(wanted.named)
         self._pattern: bytes | None = wanted.pattern
         self._literal = b"" if self._pattern is None else longest_literal(self._pattern)
         self._kind: int = wanted.kind
@@ -46,45 +52,64 @@ class Sieve:
         self._digest = 0
         self._looked_at = 0
 
-    def pieces(self) -> Generator[Step, Any, list[Sifted]]:
+    def pieces(self, wanted: SiftRequest) -> Generator[Step, Any, list[Sifted]]:
         """Return a piece of each partition, as far as the limits allow."""
         found: list[Sifted] = []
-        for partition, first_hash in self._positions:
+        named = set(wanted.named)
+        for partition, first_hash in wanted.positions:
             if self._rows_left <= 0 or self._bytes_left <= 0:
                 break
-            piece = None if first_hash else self._whole(partition)
-            if piece is None:
-                scanned = yield from self._reader.fetch(partition, first_hash, self._rows_left)
-                piece = self._part(partition, scanned[0], scanned[1])
-            found.append(piece)
+            self._is_named = partition in named
+            self._keys, self._digest, self._looked_at = [], 0, 0
+            next_hash: int | None = None
+            if first_hash or not self._add_whole(partition):
+                next_hash = yield from self._add_part(partition, first_hash)
+            found.append(Sifted(partition, next_hash, self._looked_at, self._keys, self._digest))
         return found
 
-    def _whole(self, partition: int) -> Sifted | None:
-        """Sift a partition if it is in memory and within the limit. Then only the keys that are named are sorted."""
-        records = self._store.records(partition)
-        if not self._store.residency.resident or len(records) > self._rows_left:
-            return None
-        flush_stamp = self._store.flush_stamps[partition]
-        self._begin(partition)
-        for key, record in records.items():
-            if record and (not flush_stamp or record >= flush_stamp):
-                self._add(key, record)
-        if len(self._keys) > 1:
-            self._keys.sort(key=xxh64_intdigest)
-        return self._end(partition, None)
+    def one_piece(self, wanted: SkimRequest) -> Generator[Step, Any, Sifted]:
+        """Return a single piece for consecutive partitions, as far as the limits allow."""
+        partition: int = wanted.span.first
+        end: int = wanted.span.end
+        first_hash: int = wanted.first_hash
+        if self._store.residency.resident:
+            self._rows_left = min(wanted.limit, SKIMMED_ROWS_MAX)
+        else:
+            end = min(end, partition + WINDOW_MAX)
+        self._is_named = wanted.is_named
+        next_hash: int | None = None
+        while True:
+            if first_hash or not self._add_whole(partition):
+                next_hash = yield from self._add_part(partition, first_hash)
+            if next_hash is not None or partition + 1 >= end or self._rows_left <= 0 or self._bytes_left <= 0:
+                return Sifted(partition, next_hash, self._looked_at, self._keys, self._digest)
+            partition, first_hash = partition + 1, 0
 
-    def _part(self, partition: int, rows: Rows, next_hash: int | None) -> Sifted:
-        self._begin(partition)
+    def _add_whole(self, partition: int) -> bool:
+        """Sift a partition if it is in memory and within the limit. Then only the keys that are named are sorted."""
+        records = self._store.shards[partition]
+        if not self._store.residency.resident or len(records) > min(self._rows_left, PIECE_ROWS_MAX):
+            return False
+        if records:
+            flush_stamp, start = self._store.flush_stamps[partition], len(self._keys)
+            for key, record in records.items():
+                if record and (not flush_stamp or record >= flush_stamp):
+                    self._add(key, record)
+            if len(self._keys) > start + 1:
+                self._keys[start:] = sorted(self._keys[start:], key=xxh64_intdigest)
+        return True
+
+    def _add_part(self, partition: int, first_hash: int) -> Generator[Step, Any, int | None]:
+        """Sift the rows of a partition from a hash on. Returns the hash of the next piece, or None at the end."""
+        scanned = yield from self._reader.fetch(partition, first_hash, min(self._rows_left, PIECE_ROWS_MAX))
+        rows: Rows = scanned[0]
         for key, record in rows:
             self._add(key, record)
-        return self._end(partition, next_hash)
-
-    def _begin(self, partition: int) -> None:
-        self._is_named = partition in self._named
-        self._keys, self._digest, self._looked_at = [], 0, 0
+        return scanned[1]
 
     def _add(self, key: bytes, record: bytes) -> None:
         self._looked_at += 1
+        self._rows_left -= 1
         pattern = self._pattern
         if pattern is None or (key.find(self._literal) >= 0 and matches(pattern, shown(key))):
             # As in the hash trees, the digest does not depend on the order of the rows.
@@ -95,7 +120,3 @@ class Sieve:
 
     def _has_kind(self, record: bytes) -> bool:
         return not self._kind or kind_of(record) == self._kind
-
-    def _end(self, partition: int, next_hash: int | None) -> Sifted:
-        self._rows_left -= self._looked_at
-        return Sifted(partition, next_hash, self._looked_at, self._keys, self._digest)
