@@ -22,7 +22,7 @@ CLIENTS = 12
 CALLS_MAX = 4 * CLIENTS
 """Of a round. Each call may add an element, so more would distort the smaller size."""
 ROUND_S = 0.15
-"""Slow cases get fewer calls, so that a round takes about this long."""
+"""Slow cases get fewer calls, so that a round takes about this much CPU time, with `before` and `after`."""
 PATIENT = ("--request-timeout", "10000")
 """A slow command should get a figure, not a timeout."""
 SETTLE_S = 0.003
@@ -64,11 +64,11 @@ class Side(NamedTuple):
             self.system.wait_quiet()
         times_s = []
         for _ in range(2):
-            began = time.monotonic()
+            before_s = self.system.processor_s()
             for operations in self.clients.prepare(case, 1):
                 self.clients.send(operations)
-            times_s.append(time.monotonic() - began)
-        return max(1, min(CALLS_MAX, int(ROUND_S / min(times_s))))
+            times_s.append(self.system.processor_s() - before_s)
+        return max(1, round(ROUND_S / max(min(times_s), ROUND_S / CALLS_MAX)))
 
     def cost_us(self, case: Case, calls: int) -> float:
         """Play a round, and return the CPU time of one call."""
