@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from itertools import chain
+from itertools import chain, repeat
 from typing import Final
 
 from respkv.commands.keys.objects import in_order_of_redis
@@ -263,9 +263,7 @@ def sunionstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores the union, the intersection or the difference of sets in a key."""
     members = _COMBINE[words[0].upper().removesuffix(b"STORE")](_sets(db, words, words[2:]))
     if members:
-        part = db.overwrite(words[1], SET_KIND)
-        for member in members:
-            part.put(member, b"")
+        db.overwrite(words[1], SET_KIND).put_all(zip(members, repeat(b"")))
     else:
         db.delete(words[1])
     return integer(len(members))

@@ -32,6 +32,7 @@ from respkv.datatypes.elements.causal_context import FOLDER, ONE_INTERVAL, STAMP
 from respkv.datatypes.elements.cells import (
     Cell,
     anchor_of,
+    are_single_entries,
     entries_of,
     is_sum,
     joined,
@@ -40,6 +41,7 @@ from respkv.datatypes.elements.cells import (
     versions_in,
     without,
 )
+from respkv.datatypes.elements.packed_units import Piece, joined_maps
 from respkv.datatypes.elements.parts import Changes, Part, Parts, delta_of
 from respkv.datatypes.elements.receipts import RECEIPTS, has_other_totals
 from respkv.datatypes.elements.sections import Cells
@@ -106,6 +108,8 @@ OTHER_DISCARDED: Final = 2
 The last two say which copy was discarded because it had expired, although it had writes that the other copy has not
 seen (see `had_expired_before`).
 """
+LOADED_CELLS_MIN: Final = 4
+"""A merge adds fewer cells to an empty part one by one, which is faster than a bulk load."""
 _TIMER_AND_INTERVAL: Final = b"\x00\x02" + DELTA_TIMER
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -388,7 +392,7 @@ class Collection(Parts):
 
     def _keep_touched(self) -> None:
         for part in self.parts.values():
-            if part.touched.before:
+            if part.touched.before or part.touched.loaded_count:
                 self._replaced.append((part, part.touched))
                 part.touched = Changes()
 
@@ -405,9 +409,13 @@ class Collection(Parts):
             return
         cells: dict[int, dict[bytes, Cell]] = {}
         gone: list[tuple[int, bytes, bytes]] = []
+        body: list[Piece] | None = None
         for kind, part in self.parts.items():
             touched = [changes for other, changes in replaced if other is part]
-            if touched:
+            if touched and len(replaced) == 1 and (loaded := touched[0].loaded) is not None and not touched[0].before:
+                cells[kind] = {}  # The head needs only the type.
+                body = _body_in_pieces({kind: joined_maps(loaded, count=touched[0].loaded_count)}, gone)
+            elif touched:
                 changed, removed = delta_of(kind, KINDS.all[kind].numbers, touched)
                 gone += removed
                 if changed:
@@ -424,7 +432,7 @@ class Collection(Parts):
             after,
             stamp,
         )
-        self._deltas.append(b"".join([*head, _encode((cells, gone))]))
+        self._deltas.append(b"".join([*head, _encode((cells, gone))] if body is None else [*head, *body]))
 
     # --- merging
 
@@ -454,6 +462,9 @@ class Collection(Parts):
             self._remove(place, versions)
         for kind, theirs in other.parts.items():
             part = self._part_of(kind)
+            if self._may_load(part, theirs.cells.count) and self._are_new(theirs.cells):
+                part.load([theirs.cells.together()])
+                continue
             for name, cell in theirs.cells.items():
                 if (mine := part.cells.get(name)) != cell:
                     part.replace(name, self._with(mine, cell, (kind, name)))
@@ -493,12 +504,34 @@ class Collection(Parts):
             self._exchange((kind, name), versions, changed[kind].pop(name))
         for kind, cells in changed.items():
             part = self._part_of(kind)
+            if self._may_load(part, len(cells)) and are_single_entries(cells):
+                part.load([cells])
+                continue
             for name, cell in cells.items():
                 if (mine := part.replace(name, cell)) is not None or self.gone:
                     part.replace(name, self._with(mine, cell, (kind, name)))
         seen[-1] = stamp_at(record, INTERVAL_LAST_AT)
         self._drop_empty()
         return MERGED
+
+    def _may_load(self, part: Part, count: int) -> bool:
+        """Return whether a merge may add `count` new cells to a part as a bulk load."""
+        return count >= LOADED_CELLS_MIN and not self.gone and part.can_load()
+
+    def _are_new(self, theirs: Cells) -> bool:
+        """Return whether the cells of a decoded record are single entries that this copy has not seen."""
+        if theirs.is_divided:
+            return False
+        PULSE.announce(theirs.count)
+        version = b""
+        for cell in theirs.together().values():
+            if not isinstance(cell, bytes):
+                return False
+            if not version or not cell.startswith(version):
+                version = cell[:VERSION_BYTES]
+                if self.context.has_seen(version):
+                    return False
+        return True
 
     def _begin_interval(self, actor: bytes, after: int) -> list[int] | None:
         """Return an empty interval for the first delta of an actor, or None if that delta needs a full `merge`."""
@@ -620,6 +653,8 @@ class Collection(Parts):
         part = self.parts[kind]
         self._remove_parts([kind])
         kept = self._part_of(kind)
+        if len(part.cells) <= 2 * len(theirs) and self._are_new(theirs) and part.cells.has_only_single_entries():
+            return kept  # Nothing is kept. Reading the old cells in their order is faster than looking up each new one.
         for name, cell in theirs.items():
             mine = part.cells.get(name)
             if mine == cell or (mine is not None and not (isinstance(mine, bytes) and isinstance(cell, bytes))):
@@ -730,7 +765,14 @@ class Collection(Parts):
     def pack(self) -> bytes:
         """Serialize this copy as a record. If an equivalent plain record exists, that is returned instead."""
         plain = self.plain()
-        return self.identity() + self.pack_elements() if plain is None else plain
+        if plain is not None:
+            return plain
+        if not self.is_divided():
+            return self.identity() + self.pack_elements()
+        head = self.identity()
+        PULSE.announce_bytes(self.packed_bytes())
+        maps = {kind: part.cells.pack_in_pieces() for kind, part in self.parts.items() if part.cells}
+        return b"".join([head, *_body_in_pieces(maps, self.removed_early())])
 
     def pack_elements(self) -> bytes:
         """Return the body of the record, which follows the identity."""
@@ -792,6 +834,16 @@ class Collection(Parts):
     def _only_base(self) -> Cell | None:
         """Return the base of a string (see `unions`), unless the key has other cells."""
         return self.parts[STRING].cells.get(BASE) if list(self.parts) == [STRING] and self.count() == 1 else None
+
+
+def _body_in_pieces(maps: dict[int, list[Piece]], gone: list[tuple[int, bytes, bytes]]) -> list[Piece]:
+    """Return pieces that join to a packed `Body`, given the pieces of the packed cells of each type."""
+    pieces: list[Piece] = [b"\x92", *joined_maps([], count=len(maps))]
+    for kind, cells in maps.items():
+        pieces.append(_encode(kind))
+        pieces.extend(cells)
+    pieces.append(_encode(gone))
+    return pieces
 
 
 def has_receipts(kind: int) -> bool:

@@ -115,6 +115,7 @@ class Undo:
         if part is None:
             return
         changes, counted = part.touched, self._counted_cells.get(key)
+        changes.unpack_loaded()
         new_count = len(changes.after) - (counted[1] if counted is not None and counted[0] is changes else 0)
         if new_count:
             self._counted_cells[key] = changes, len(changes.after)

@@ -148,7 +148,7 @@ def _sort(db: Keyspace, words: list[bytes], *, can_store: bool, is_in_script: bo
         return bulks(found, db.resp)
     if found:
         values = db.overwrite(options.destination, LIST_KIND)
-        values.push([value or b"" for value in found], left=False)
+        values.push_all([value or b"" for value in found], count=len(found))
     else:
         db.delete(options.destination)
     return integer(len(found))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import Final
 
@@ -19,7 +19,7 @@ from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_r
 from respkv.databases import shown
 from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.kinds.sorted_sets import SORTED_SET_KIND
-from respkv.datatypes.types.sorted_sets import score_of
+from respkv.datatypes.types.sorted_sets import pack_score, score_of
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.blocking import parse_pop, parse_timeout, pop_across
 from respkv.engine.spec import BOTH, EITHER, WRITE
@@ -45,12 +45,15 @@ def scored(found: Sequence[Scored], resp: int, *, is_nested: bool = True) -> byt
     return bulks([word for score, name in found for word in (name, format_double(score))])
 
 
+def _with_packed_scores(found: Sequence[Scored]) -> Iterator[tuple[bytes, bytes]]:
+    for score, name in found:
+        yield name, pack_score(score)
+
+
 def store(db: Keyspace, key: bytes, found: Sequence[Scored]) -> bytes:
     """Replace what a key holds by a sorted set, and return the number of its members."""
     if found:
-        members = db.overwrite(key, SORTED_SET_KIND)
-        for score, name in found:
-            members.put_score(name, score)
+        db.overwrite(key, SORTED_SET_KIND).put_all(_with_packed_scores(found))
     else:
         db.delete(key)
     return integer(len(found))

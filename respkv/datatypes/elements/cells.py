@@ -104,6 +104,15 @@ def versions_in(cell: Cell) -> list[bytes]:
     return [entry[:VERSION_BYTES] for entries in cell for entry in entries]
 
 
+def are_single_entries(cells: dict[bytes, Cell]) -> bool:
+    """Return whether no cell has totals or concurrent values."""
+    PULSE.announce(len(cells))
+    for cell in cells.values():  # noqa: SIM110 - a generator is slow when compiled
+        if not isinstance(cell, bytes):
+            return False
+    return True
+
+
 def is_sum(total: bytes) -> bool:
     return total[ACTOR_AT:VERSION_BYTES] == FOLDER
 

@@ -31,6 +31,24 @@ def _without_prefix(prefixes: bytes, at: int) -> bytes:
     return prefixes[: 8 * at] + prefixes[8 * at + 8 :]
 
 
+def _page_starts(bounds: list[bytes]) -> list[bytes]:
+    """Return those bounds between units at which a page begins, so that the pages are about half full."""
+    step = UNITS_MAX // 2 + 1
+    return bounds[step - 1 :: step]
+
+
+def follow_split(page_starts: list[bytes], *, bounds: list[bytes], place: bytes, is_first: bool) -> None:
+    """Split the page of `place` if `Directory.divide` would, after a unit there was split. For `Directory.fill_pages`.
+
+    `bounds` includes the new ones. `is_first` says that there was only one unit before.
+    """
+    number = bisect_right(page_starts, place)
+    first = bisect_right(bounds, page_starts[number - 1]) if number else 0
+    last = bisect_left(bounds, page_starts[number]) if number < len(page_starts) else len(bounds)
+    if is_first or last - first >= UNITS_MAX:
+        page_starts[number:number] = _page_starts(bounds[first:last])
+
+
 class Directory:
     """Units in the order of their places."""
 
@@ -281,23 +299,25 @@ class Directory:
         self.size_bytes += page.packed_bytes
         page.recount()
         if len(page.units) > UNITS_MAX:
-            outer, pages = self._paged(page.bounds, page.units)
+            outer = _page_starts(page.bounds)
+            pages = self._paged(page.bounds, page.units, page_starts=outer)
             page.drop()
             self._pages[self._page_at : self._page_at + 1] = pages
             self._bounds[self._page_at : self._page_at] = outer
             at = 8 * self._page_at
             self._prefixes = self._prefixes[:at] + prefixes_of(outer) + self._prefixes[at:]
 
-    def _paged(self, bounds: list[bytes], units: list[Unit]) -> tuple[list[bytes], list[Page]]:
-        """Group units into pages that are about half full. Returns the bounds between the pages, and the pages."""
-        step = UNITS_MAX // 2 + 1
+    def _paged(self, bounds: list[bytes], units: list[Unit], *, page_starts: list[bytes]) -> list[Page]:
+        """Group units into pages. `page_starts` has the bounds at which each page but the first begins."""
         pages: list[Page] = []
-        for first in range(0, len(units), step):
+        first = 0
+        for last in [*[bisect_left(bounds, start) for start in page_starts], len(bounds)]:
             page = Page(self.unit_class())
-            page.fill(bounds[first : first + step - 1], units[first : first + step])
+            page.fill(bounds[first:last], units[first : last + 1])
             self._adopt(page)
             pages.append(page)
-        return bounds[step - 1 :: step], pages
+            first = last + 1
+        return pages
 
     def delete(self) -> None:
         """Remove the owned unit of a divided directory, with all its elements."""
@@ -322,6 +342,10 @@ class Directory:
 
     def fill_with(self, bounds: list[bytes], units: list[Unit]) -> None:
         """Replace all units with `units`, which must be in memory and not yet on disk."""
+        self.fill_pages(bounds, units, page_starts=_page_starts(bounds))
+
+    def fill_pages(self, bounds: list[bytes], units: list[Unit], *, page_starts: list[bytes]) -> None:
+        """Like `fill_with`, given the bounds at which each page but the first begins."""
         self.free(len(self._pages))
         self.count = sum([unit.count for unit in units])
         self.size_bytes = sum([unit.packed_bytes for unit in units])
@@ -331,7 +355,7 @@ class Directory:
         self.only, self._account = None, Account()
         for unit in units:
             self._adopt(unit)
-        self._bounds, self._pages = self._paged(bounds, units)
+        self._bounds, self._pages = page_starts, self._paged(bounds, units, page_starts=page_starts)
         self._prefixes = prefixes_of(self._bounds)
 
     def refer_to(self, bounds: list[bytes], summaries: list[Summary], stored: Account) -> None:

@@ -8,11 +8,13 @@ Rule: The result has exactly the bytes that packing the changed dictionary or li
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from librt.strings import read_u16_be, read_u64_be
 
+Piece = Any
+"""Bytes or a view of bytes, for `bytes.join`."""
 PACKED_USES_MAX: Final = 8
 """A packed unit that is accessed more often than this is unpacked."""
 MISSING: Final = -1
@@ -114,3 +116,16 @@ def without_member(packed: bytes, at: int, member: bytes, *, count: int) -> byte
     end = _end_of(packed, at)
     assert packed[_content_at(packed, at) : end] == member
     return _spliced(packed, at, end, b"", count=count, is_map=False)
+
+
+def joined_maps(maps: list[bytes], *, count: int) -> list[Piece]:
+    """Return pieces that join to one MessagePack map with the `count` items of these maps. Nothing is copied."""
+    pieces: list[Piece] = []
+    if count <= _FIXED_COUNT_MAX:
+        pieces.append(b"%c" % (_FIXED_MAP + count))
+    else:
+        pieces.append(b"\xde" + count.to_bytes(2, "big") if count < 1 << 16 else b"\xdf" + count.to_bytes(4, "big"))
+    for packed in maps:
+        start = 1 if packed[0] < _MAP_16 else 3 if packed[0] == _MAP_16 else 5
+        pieces.append(memoryview(packed)[start:])
+    return pieces

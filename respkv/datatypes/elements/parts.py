@@ -6,7 +6,11 @@ The classes in `kinds` say which part each type has, and what its cells hold.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final
+
+import msgspec
 
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import (
@@ -27,17 +31,46 @@ from respkv.datatypes.elements.sections import Cells, as_section
 from respkv.pulse import PULSE
 from respkv.versions.records import ACTOR_AT, VERSION_BYTES, have_same, stamp_at
 
+CHUNK_CELLS: Final = 256
+"""A bulk load versions and packs this many cells at a time."""
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_chunk: Final = msgspec.msgpack.Decoder(dict[bytes, bytes]).decode
+
 
 class Changes:
     """The old and the new contents of changed cells, for deltas and for undo. None means that the cell is absent."""
 
-    __slots__ = ("after", "before")
+    __slots__ = ("after", "before", "loaded", "loaded_count")
 
     def __init__(self) -> None:
         self.after: dict[bytes, Cell | None] = {}
         """Each cell after its last change."""
         self.before: list[Cell | None] = []
         """Each cell before its first change, in the order of `after`."""
+        self.loaded: list[bytes] | None = None
+        """The cells of a bulk load into the empty part, as packed maps. They precede `after` (see `unpack_loaded`)."""
+        self.loaded_count = 0
+
+    def note_loaded(self, cells: dict[bytes, Cell]) -> None:
+        if self.loaded is None:
+            self.loaded = []
+        self.loaded.append(_encode(cells))
+        self.loaded_count += len(cells)
+        PULSE.announce_bytes(len(self.loaded[-1]))
+
+    def unpack_loaded(self) -> None:
+        """Move the cells of a bulk load into `after` and `before`. Call it before reading those."""
+        loaded, after, before = self.loaded, self.after, self.before
+        if loaded is None:
+            return
+        self.after, self.before = {}, [None] * self.loaded_count
+        self.loaded, self.loaded_count = None, 0
+        for packed in loaded:
+            PULSE.step(CHUNK_CELLS)
+            self.after.update(_decode_chunk(packed))
+        for place, (name, cell) in enumerate(after.items()):
+            PULSE.step()
+            self.note(name, before[place], cell)
 
     def note(self, name: bytes, old: Cell | None, cell: Cell | None) -> None:
         self.after[name] = cell
@@ -53,6 +86,7 @@ class Changes:
                 self.note(name, old, None)
 
     def undo(self, part: Part) -> None:
+        self.unpack_loaded()
         for name, old in zip(self.after, self.before, strict=True):
             part.replace(name, old)
         part.after_undo()
@@ -108,6 +142,14 @@ class Part:
         Returns the index of the first removal that was not applied.
         """
         return at
+
+    def can_load(self) -> bool:
+        """Return whether `load` may stand in for `replace`: the part is empty, and its type needs no single cells."""
+        return False
+
+    def load(self, chunks: Iterable[dict[bytes, Cell]]) -> None:
+        """Add many cells without new versions (see `Cells.load`). The caller has checked `can_load`."""
+        self.cells.load(chunks)
 
     def after_undo(self) -> None:
         """Drop any state that was derived from changes that have just been undone."""
@@ -236,6 +278,32 @@ class Part:
             self.note_reset(name, old[1])
         return False
 
+    def put_all(self, elements: Iterable[tuple[bytes, bytes]]) -> None:
+        """Write (name, value) pairs with distinct names, like `put`. An empty part takes them as a *bulk load*."""
+        if self.can_load() and not self.touched.before and not self.touched.loaded_count:
+            self.load(self._versioned(iter(elements)))
+        else:
+            for name, value in elements:
+                self.put(name, value)
+
+    def _versioned(self, elements: Iterator[tuple[bytes, bytes]]) -> Iterator[dict[bytes, Cell]]:
+        """Yield the cells of these elements in chunks, and note them for the next delta."""
+        version = self.version
+        while True:
+            chunk: dict[bytes, Cell] = {
+                name: version + value if len(value) else version for name, value in islice(elements, CHUNK_CELLS)
+            }
+            if not chunk:
+                return
+            self.touched.note_loaded(chunk)
+            yield chunk
+
+    def elements(self) -> Iterator[tuple[bytes, bytes]]:
+        """Yield each name with its value, as `get` returns it. Not for `Fields`, which hides some of its cells."""
+        for _, _, unit in self.cells.spans():
+            for name, cell in as_section(unit).view().items():
+                yield name, cell[VERSION_BYTES:] if isinstance(cell, bytes) else self.get(name) or b""
+
     def put_copied(self, name: bytes, value: bytes) -> bool:
         """Write an element that was read from another copy, where it had another version."""
         return self.put(name, value)
@@ -274,6 +342,9 @@ class PlainPart(Part):
     """
 
     __slots__ = ()
+
+    def can_load(self) -> bool:
+        return not self.cells.count
 
     def remove_ranks(self, ranks: list[int]) -> list[bytes]:
         """Remove the cells with these ranks, and return their names. `ranks` is sorted, in iteration order."""
@@ -322,16 +393,23 @@ class Parts(ABC):
         """Return the part of a hidden type for writing in the current change. A missing part is created."""
 
 
+def _combined(touched: list[Changes]) -> Changes:
+    for each in touched:
+        each.unpack_loaded()
+    if len(touched) == 1:
+        return touched[0]
+    changes = Changes()
+    for each in touched:
+        for place, (name, cell) in enumerate(each.after.items()):
+            changes.note(name, each.before[place], cell)
+    return changes
+
+
 def delta_of(
     kind: int, numbers: Numbers | None, touched: list[Changes]
 ) -> tuple[dict[bytes, Cell], list[tuple[int, bytes, bytes]]]:
     """Return the written cells and the removals for the delta of one type, in the form of `cells.Body`."""
-    changes = touched[0]
-    if len(touched) > 1:
-        changes = Changes()
-        for each in touched:
-            for place, (name, cell) in enumerate(each.after.items()):
-                changes.note(name, each.before[place], cell)
+    changes = _combined(touched)
     changed: dict[bytes, Cell] = {}
     gone: list[tuple[int, bytes, bytes]] = []
     overwritten: list[bytes] = []

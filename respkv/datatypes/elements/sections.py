@@ -9,7 +9,7 @@ and copied on its own, so changing a collection with a million cells costs no mo
 from __future__ import annotations
 
 import random
-from bisect import bisect_left, insort
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Final
@@ -18,9 +18,18 @@ import msgspec
 from librt.strings import read_u32_be
 from xxhash import xxh64_digest, xxh64_intdigest
 
-from respkv.datatypes.elements.cells import Cell, anchors_in, entries_of, versions_in
-from respkv.datatypes.elements.directory import Directory
-from respkv.datatypes.elements.packed_units import MISSING, PACKED_USES_MAX, UNKNOWN, cell_at, find_cell, with_cell
+from respkv.datatypes.elements.cells import Cell, anchors_in, are_single_entries, entries_of, versions_in
+from respkv.datatypes.elements.directory import Directory, follow_split
+from respkv.datatypes.elements.packed_units import (
+    MISSING,
+    PACKED_USES_MAX,
+    UNKNOWN,
+    Piece,
+    cell_at,
+    find_cell,
+    joined_maps,
+    with_cell,
+)
 from respkv.datatypes.elements.units import CONTAINER_BYTES, DIGESTS, LAST_STAMP, NO_PLACES, Unit
 from respkv.pulse import PULSE
 from respkv.versions.records import VERSION_BYTES, stamp_at
@@ -48,6 +57,8 @@ FOLLOWED_CHANGES_MAX: Final = 32
 
 After more changes, the next freeze (write to disk) recomputes it from all cells.
 """
+OPEN_SECTIONS_MAX: Final = 16
+"""A bulk load in the order of places keeps only its last sections open. Packed ones take a fraction of the memory."""
 _digest: Final = xxh64_digest
 _int_digest: Final = xxh64_intdigest
 """The hash functions are bound to `Final` names, which compiled code reads without a dictionary lookup."""
@@ -209,6 +220,13 @@ class Section(Unit):
         if self.cells is not None:
             return CONTAINER_BYTES + self.packed_bytes + CELL_BYTES * self.count
         return CONTAINER_BYTES + len(self.packed) if self.packed else 0
+
+
+def _measured_section(cells: dict[bytes, Cell], size: int) -> Section:
+    """Return an open section of cells whose `bytes_in` is known."""
+    section = Section(count=len(cells))
+    section.cells, section.packed_bytes = cells, size
+    return section
 
 
 def as_section(unit: Unit) -> Section:
@@ -385,25 +403,90 @@ class Cells(Directory):
         return True
 
     def _split(self, section: Section) -> None:
-        """Split a section into equal sections, each about half of the maximum size or somewhat more."""
+        bounds, pieces = self._pieces_of(section)
+        self.divide(bounds, pieces)
+
+    def _pieces_of(self, section: Section) -> tuple[list[bytes], list[Unit]]:
+        """Return the bounds and the equal sections that replace a full one. Each is half full, or somewhat more."""
         PULSE.announce(section.count)
         cells = section.open()
         names = sorted(cells) if self._is_ordered else sorted(cells, key=_digest)
         parts_count = max(2 * section.packed_bytes // SECTION_BYTES_MAX, 2 * section.count // CELLS_MAX, 2)
         count_max, bytes_max = -(-section.count // parts_count), section.packed_bytes // parts_count
-        parts: list[dict[bytes, Cell]] = [{}]
+        pieces: list[Unit] = []
         bounds: list[bytes] = []
+        part: dict[bytes, Cell] = {}
         size = 0
         for name in names:
             cell = cells[name]
-            length = len(name) + size_of(cell) + FRAMING_BYTES
-            if parts[-1] and (len(parts[-1]) >= count_max or size > bytes_max or size + length > SECTION_BYTES_MAX):
-                parts.append({})
+            length = len(name) + (len(cell) if isinstance(cell, bytes) else size_of(cell)) + FRAMING_BYTES
+            if size and (len(part) >= count_max or size > bytes_max or size + length > SECTION_BYTES_MAX):
+                pieces.append(_measured_section(part, size))
                 bounds.append(name if self._is_ordered else _digest(name))
-                size = 0
-            parts[-1][name] = cell
+                part, size = {}, 0
+            part[name] = cell
             size += length
-        self.divide(bounds, [Section(part) for part in parts])
+        pieces.append(_measured_section(part, size))
+        return bounds, pieces
+
+    def load(self, chunks: Iterable[dict[bytes, Cell]]) -> None:
+        """Fill an empty mapping with cells that have one entry each and distinct names. The chunks are not kept.
+
+        The sections and pages are those that `put` would make, because they decide the order of the cells in records
+        and replies. But they are listed and counted only once, and a run of cells for one section needs no search.
+        """
+        section = Section({})
+        units: list[Unit] = [section]
+        bounds: list[bytes] = []
+        page_starts: list[bytes] = []
+        cells, is_ordered, bytes_max = section.open(), self._is_ordered, UNDIVIDED_BYTES_MAX
+        at = size = 0
+        low = high = b""
+        is_found = True
+        for chunk in chunks:
+            for name, entry in chunk.items():
+                place: bytes = name if is_ordered else _digest(name)
+                if not is_found or place < low or (high and place >= high):
+                    section.count, section.packed_bytes = len(cells), size
+                    PULSE.step()
+                    at = bisect_right(bounds, place)
+                    section = as_section(units[at])
+                    cells, size, is_found = section.open(), section.packed_bytes, True
+                    low, high = bounds[at - 1] if at else b"", bounds[at] if at < len(bounds) else b""
+                cell: bytes = entry
+                cells[name] = cell
+                size += len(name) + len(cell) + FRAMING_BYTES
+                if len(cells) > CELLS_MAX or (size > bytes_max and len(cells) > 1):
+                    section.count, section.packed_bytes = len(cells), size
+                    is_first = not bounds
+                    self._split_loaded(bounds, units, at, name)
+                    follow_split(page_starts, bounds=bounds, place=bounds[at], is_first=is_first)
+                    # The next cell finds its section anew. Until then, the counts go to a section that is not used.
+                    section, bytes_max, is_found = Section(), SECTION_BYTES_MAX, False
+        section.count, section.packed_bytes = len(cells), size
+        self.fill_pages(bounds, units, page_starts=page_starts)
+
+    def _split_loaded(self, bounds: list[bytes], units: list[Unit], at: int, name: bytes) -> None:
+        """Divide the section `units[at]`, which the cell `name` has overfilled, as `_extend` or `_split` would."""
+        section, count = as_section(units[at]), len(units)
+        cells = section.open()
+        PULSE.step(len(cells))
+        size = section.packed_bytes - len(name) - size_of(cells[name]) - FRAMING_BYTES
+        may_extend = self._is_ordered and (size <= SECTION_BYTES_MAX or len(cells) == 2)
+        pieces: list[Unit]
+        if may_extend and at == count - 1 and name == max(cells):
+            added = Section({name: cells.pop(name)})
+            starts, pieces = [name], [_measured_section(cells, size), added]
+        elif may_extend and at == 0 and name == min(cells):
+            added = Section({name: cells.pop(name)})
+            starts, pieces = [min(cells)], [added, _measured_section(cells, size)]
+        else:
+            starts, pieces = self._pieces_of(section)
+        bounds[at:at] = starts
+        units[at : at + 1] = pieces
+        if at >= count - OPEN_SECTIONS_MAX:
+            for index in range(max(count - OPEN_SECTIONS_MAX, 0), len(units) - OPEN_SECTIONS_MAX):
+                as_section(units[index]).close()
 
     def join(self) -> None:
         """Put all cells into one section."""
@@ -420,6 +503,16 @@ class Cells(Directory):
     def together(self) -> dict[bytes, Cell]:
         """Return all cells as one dictionary, which must not be modified."""
         return dict(self.items()) if self.only is None else as_section(self.only).view()
+
+    def pack_in_pieces(self) -> list[Piece]:
+        """Return pieces that join to the MessagePack of `together`. No section is decoded."""
+        if self.only is not None:
+            return [self.only.pack()]
+        return joined_maps([unit.pack() for _, _, unit in self.spans()], count=self.count)
+
+    def has_only_single_entries(self) -> bool:
+        """Return whether no cell has totals or concurrent values. This reads all sections."""
+        return all(are_single_entries(as_section(unit).view()) for _, _, unit in self.spans())
 
     def close_unused(self) -> Iterator[int]:
         """Pack the open sections that were not used since the last call.

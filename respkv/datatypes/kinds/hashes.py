@@ -93,8 +93,7 @@ class HashKind(Kind[Part, dict[bytes, bytes]]):
 
     def restore(self, value: dict[bytes, bytes], part: Part) -> None:
         """Write the fields. If `value` is `ExpiringFields`, `part` must be `Fields`."""
-        for name, text in value.items():
-            part.put(name, text)
+        part.put_all(value.items())
         if isinstance(value, ExpiringFields):
             assert isinstance(part, Fields)
             for name, at_ms in value.expiries.items():
@@ -107,7 +106,7 @@ class HashKind(Kind[Part, dict[bytes, bytes]]):
         if has_deadlines(source):
             Fields(target, now_ms).copy_from(Fields(source, now_ms))
         else:
-            self.part_in(target).copy_from(self.part_in(source))
+            self.part_in(target).put_all(self.part_in(source).elements())
 
 
 class HashPieces(Pieces[dict[bytes, bytes]]):

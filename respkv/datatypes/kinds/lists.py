@@ -69,7 +69,7 @@ class ListKind(Kind[List, list[bytes]]):
         return _in_steps(number, reader) if number in {_WRITTEN, 14, 18} else None
 
     def restore(self, value: list[bytes], part: List) -> None:
-        part.push(value, left=False)
+        part.push_all(value, count=len(value))
 
     def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
         self.part_in(target).copy_from(self.part_in(source))

@@ -68,11 +68,10 @@ class SetKind(Kind[PlainPart, dict[bytes, bytes]]):
         return _in_steps(reader) if number == _WRITTEN else None
 
     def restore(self, value: dict[bytes, bytes], part: Part) -> None:
-        for member in value:
-            part.put(member, b"")
+        part.put_all(value.items())
 
     def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
-        self.part_in(target).copy_from(self.part_in(source))
+        self.part_in(target).put_all(self.part_in(source).elements())
 
 
 class SetPieces(Pieces[dict[bytes, bytes]]):

@@ -64,11 +64,10 @@ class SortedSetKind(Kind[SortedSet, dict[bytes, bytes]]):
         return _in_steps(number, reader) if number in {3, _WRITTEN} else None
 
     def restore(self, value: dict[bytes, bytes], part: SortedSet) -> None:
-        for member, score in value.items():
-            part.put(member, score)
+        part.put_all(value.items())
 
     def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
-        self.part_in(target).copy_from(self.part_in(source))
+        self.part_in(target).put_all(self.part_in(source).elements())
 
 
 class SortedSetPieces(Pieces[dict[bytes, bytes]]):

@@ -115,6 +115,9 @@ class Hash(Part):
             self.deadlines.follow_field(self.cells, name, old, cell)
         return old
 
+    def can_load(self) -> bool:
+        return not self.cells.count and self.deadlines is None
+
 
 class Times(Ranking):
     """Names of fields, with times as their scores."""

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from respkv.datatypes.elements.cells import value_of
 from respkv.datatypes.elements.parts import OrderedPart, Part
+from respkv.datatypes.elements.sections import as_section
 from respkv.pulse import PULSE
 from respkv.versions.records import ACTOR_AT, VERSION_BYTES, stamp_at
 
@@ -33,6 +34,19 @@ class List(OrderedPart):
 
     def push(self, values: list[bytes], *, left: bool) -> None:
         """Add elements at one end, one after the other."""
+        version, start = self.version, self._next_place(left=left)
+        for number, value in enumerate(values):
+            place = start
+            if len(values) > 1:
+                place += ((1 << 32) - 1 - number if left else number).to_bytes(4, "big")
+            self.change(place, version + value)
+
+    def push_all(self, values: Iterable[bytes], *, count: int) -> None:
+        """Add `count` elements at the right end, like `push`. An empty list takes them as a bulk load."""
+        self.put_all(_placed(values, start=self._next_place(left=False), is_numbered=count > 1))
+
+    def _next_place(self, *, left: bool) -> bytes:
+        """Return how the places of the elements begin that the current change pushes."""
         version, cells = self.version, self.cells
         stamp = stamp_at(version, 0)
         start = (_MIDDLE - stamp if left else _MIDDLE + stamp).to_bytes(8, "big") + version[ACTOR_AT:]
@@ -41,15 +55,18 @@ class List(OrderedPart):
             if start >= end if left else start <= end:
                 # The clock was set back, so existing places lie beyond this one.
                 start = (between(b"", end) if left else between(end, b"")) + version
-        for number, value in enumerate(values):
-            place = start
-            if len(values) > 1:
-                place += ((1 << 32) - 1 - number if left else number).to_bytes(4, "big")
-            self.change(place, version + value)
+        return start
 
     def copy_from(self, other: Part) -> None:
         assert isinstance(other, List)
-        self.push(other.slice(0, len(other.cells)), left=False)
+        self.push_all(other.in_order(), count=len(other.cells))
+
+    def in_order(self) -> Iterator[bytes]:
+        """Yield all elements from the left. Unlike `slice`, this leaves no section open."""
+        for _, _, unit in self.cells.spans():
+            cells = as_section(unit).view()
+            for name in sorted(cells):
+                yield value_of(cells[name])
 
     def pop(self, *, left: bool) -> bytes:
         """Remove the first or the last element, and return it."""
@@ -118,6 +135,11 @@ class List(OrderedPart):
                         return found
                 number += 1
         return found
+
+
+def _placed(values: Iterable[bytes], *, start: bytes, is_numbered: bool) -> Iterator[tuple[bytes, bytes]]:
+    for number, value in enumerate(values):
+        yield start + number.to_bytes(4, "big") if is_numbered else start, value
 
 
 def between(before: bytes, after: bytes) -> bytes:

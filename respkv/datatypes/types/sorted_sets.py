@@ -14,7 +14,7 @@ leader has seen, so two leaders could otherwise remove each other's winner.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from math import isfinite, isinf, isnan
 from typing import Final
 
@@ -38,7 +38,7 @@ from respkv.datatypes.elements.directory import Directory
 from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.elements.receipts import NAME_AT
-from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.elements.sections import Cells, as_section
 from respkv.datatypes.types.ranking import Ranking, name_in, ranked_as
 from respkv.pulse import PULSE
 from respkv.versions.records import STAMP_BYTES, VERSION_BYTES, stamp_at
@@ -77,6 +77,20 @@ class SortedSet(Part):
             # Build the ranking now. Once the set has grown further, that would take too long.
             self.ranking()
         return old
+
+    def can_load(self) -> bool:
+        return not self.cells.count and not self.is_divided()
+
+    def load(self, chunks: Iterable[dict[bytes, Cell]]) -> None:
+        self.cells.load(chunks)
+        if self._ranking is not None or self.cells.is_divided:
+            self._ranking = None
+            self.ranking()
+
+    def elements(self) -> Iterator[tuple[bytes, bytes]]:
+        for _, _, unit in self.cells.spans():
+            for name, cell in as_section(unit).view().items():
+                yield name, cell[VERSION_BYTES:SCORE_END] if isinstance(cell, bytes) else self.get(name) or b""
 
     def _move(self, ranking: Ranking, name: bytes, old: Cell | None, cell: Cell | None) -> None:
         before = None if old is None else _packed_score_of(old)

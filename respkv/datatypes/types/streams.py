@@ -68,6 +68,9 @@ class Stream(OrderedPart):
                 self._search_from(name[-ID_BYTES:])
         return self.cells.remove(name) if cell is None else self.cells.put(name, cell)
 
+    def can_load(self) -> bool:
+        return False  # `replace` has to see each entry, which may be late for a group.
+
     def remove_listed(self, gone: list[tuple[int, bytes, bytes]], at: int) -> int:
         end = self.cells.remove_listed(gone, at)
         for _, name, _ in gone[at:end]:
