@@ -40,7 +40,7 @@ def steps_of(work, *, only_announced: bool = False) -> int:
         (SADD, ("SPOP", "k", COUNT - 1)),
         (SADD, ("SINTERCARD", 2, "k", "k")),
         (ZADD, ("ZRANGE", "k", 0, -1)),
-        (ZADD, ("ZREMRANGEBYRANK", "k", 1, -2)),
+        (ZADD, ("ZREMRANGEBYRANK", "k", COUNT // 4, -1)),
         (RPUSH, ("LPOS", "k", "absent")),
         (RPUSH, ("LREM", "k", 0, "absent")),
         (JSON_SET, ("JSON.GET", "k", "$..absent")),
