@@ -10,6 +10,7 @@ from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.engine.plans.own_copies import is_later
 from respkv.engine.table import INTERNAL
+from respkv.keyspace import limits
 from respkv.leader.internal_names import FETCH, RELEASE, RESERVE
 from tests.support.harness import Connection, World
 
@@ -142,3 +143,13 @@ def test_a_later_copy_has_no_gap(intervals, expected) -> None:
     leaders, own = Collection(CausalContext()), Collection(CausalContext())
     leaders.context.intervals[b"12345678"], own.context.intervals[b"12345678"] = [1, 5], intervals
     assert is_later(own, leaders.identity()) == expected
+
+
+def test_own_copies_that_exceed_the_budget_together_have_the_limits_of_a_leader(monkeypatch) -> None:
+    _, client = filled()
+    monkeypatch.setattr(limits, "BUDGET_BYTES_MIN", 0)
+    node_limits = client.process.node.executor.limits
+    node_limits.reply_bytes_max = node_limits.gathered_bytes_max = 40_000
+    assert limits.TOO_LARGE in str(client("ZUNION", 3, "large", "ranked", "few"))
+    assert client("ZINTER", 3, "large", "ranked", "few") == [b"m7"]
+    assert client("ZINTERCARD", 2, "large", "ranked") == COUNT
