@@ -162,6 +162,18 @@ class Ranking(Directory):
         super().__init__(block)
         self._split_if_large(block)
 
+    def load(self, members: list[bytes]) -> None:
+        """Fill an empty ranking. Its blocks are about as full as after single additions: three quarters."""
+        PULSE.announce(len(members))
+        members.sort()
+        whole = Block(members)
+        if whole.count <= sections.CELLS_MAX:
+            self.fill_with([], [whole])
+            return
+        by_length = 4 * whole.packed_bytes // (3 * sections.SECTION_BYTES_MAX) + 1
+        step = max(min(3 * sections.CELLS_MAX // 4, whole.count // by_length), 1)
+        self.fill_with(members[step::step], [Block(members[at : at + step]) for at in range(0, len(members), step)])
+
     def unit_class(self) -> Callable[[], Unit]:
         return Block
 

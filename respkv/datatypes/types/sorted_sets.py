@@ -84,8 +84,8 @@ class SortedSet(Part):
     def load(self, chunks: Iterable[dict[bytes, Cell]]) -> None:
         self.cells.load(chunks)
         if self._ranking is not None or self.cells.is_divided:
-            self._ranking = None
-            self.ranking()
+            ranking = self._ranking = Ranking([])
+            ranking.load([ranked_as(self._score_to_rank(name, cell), name) for name, cell in self.cells.items()])
 
     def elements(self) -> Iterator[tuple[bytes, bytes]]:
         for _, _, unit in self.cells.spans():
