@@ -143,8 +143,7 @@ class Disk:
         self._identity = DirectoryIdentity(lock_inode=1, birth_ns=0)
         self._incarnation = self._sync_wanted = 0
         self._saves: deque[tuple[str, bytes, dict[range, bytes]]] = deque()
-        """Each file with its content, and the purge that waits for it."""
-        """Small files are saved in order, as on a real node."""
+        """Small files are saved in order, as on a real node. Each has the purge that waits for it."""
         self._is_syncing = False
 
     @property

@@ -101,12 +101,35 @@ def test_a_key_that_is_written_all_the_time_is_not_fetched() -> None:
     writer = world.connect(world.leader_of(b"large"))
     before = world.sent_bytes
     client.begin("SINTER", "few", "large")
-    for number in range(20):
+    for number in range(50):
         writer.post(f"SADD large new{number}")
         world.run(0.0004)
     assert client.output
     assert client.receive() == [b"m7"]
     assert world.sent_bytes - before < 3 * FEW_BYTES
+
+
+def test_no_reply_shows_a_later_write_that_has_no_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, _ = filled()
+    leader = world.leader_of(b"large")
+    other = next(key for key in "abcdefgh" if world.leader_of(key.encode()) != leader)
+    client, writer = world.connect(leader), world.connect(leader)
+    client("SADD", other, "m7", "unreplicated")
+    client.process.node.context.operations.lead([RESERVE, other.encode(), b"token", b"100"], None, lambda _: None, 2)
+    client("PING")
+    world.run(0.02)
+    client.post(f"SINTERCARD 2 large {other}")
+    world.run(0.02)
+    deliver = world.deliver
+
+    def lose_the_write(source: str, target: str, frame: bytes) -> None:
+        if not (b"large" in frame and b"unreplicated" in frame):
+            deliver(source, target, frame)
+
+    monkeypatch.setattr(world, "deliver", lose_the_write)
+    writer.post("SADD large unreplicated")
+    assert world.run_until(lambda: client.output)
+    assert client.output != b":2\r\n" or writer.output == b":1\r\n"
 
 
 def test_keys_of_one_hash_tag_show_the_same_moment() -> None:

@@ -22,7 +22,7 @@ from respkv.coordinator.refusals import in_part, may_have_effect, promises_all_o
 from respkv.coordinator.rpc import TIMED_OUT
 from respkv.databases import prefix_of
 from respkv.datatypes.collection import Collection, open_record
-from respkv.engine.plans.own_copies import find_copies, held_here, only_read
+from respkv.engine.plans.own_copies import are_confirmed, find_copies, held_here, later_identities, only_read
 from respkv.engine.plans.scratch import Scratch, check_words
 from respkv.errors import ClientError, Outcome, QuorumTimeoutError, error_from
 from respkv.keyspace.limits import IN_PARTS, TOO_LARGE, too_large
@@ -91,6 +91,7 @@ def _run_on_copies(
                 del records[key]
             compared = set()
             continue
+        later = later_identities(copies, records)
         scratch = _scratch_with(request, records, sources=sources, own=copies)
         missing: set[bytes] = set()
         scratch.db.begin(None, resp=request.resp, missing=missing)
@@ -102,9 +103,22 @@ def _run_on_copies(
         else:
             if missing <= records.keys():
                 scratch.db.end()
-                return reply, scratch
+                if not later or (yield from _confirm(request, command, later)):
+                    return reply, scratch
+                for key in later:
+                    del records[key]
+                wanted, compared = list(later), set()
+                continue
         # The order of a set differs between processes, and a simulation must not.
         wanted = sorted(missing)
+
+
+def _confirm(request: Request, command: Command, identities: dict[bytes, bytes]) -> Generator[Step, Any, bool]:
+    """Wait until the writes of some own copies have their quorum. Returns False if a leader lacks any of them."""
+    records: dict[bytes, bytes] = {}
+    fetching = _fetching(command, list(identities), compared=set(identities))
+    yield from _fetch(request, records, fetching, command=command)
+    return are_confirmed(identities, records)
 
 
 def _scratch_with(

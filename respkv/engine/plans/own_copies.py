@@ -9,6 +9,8 @@ match.
 Rule 2: Keys of one partition show the same moment, because a transaction may have changed them together. So later
 writes are accepted only for a key that is alone in its partition, and such keys are fetched again together.
 Rule 3: The command runs in the turn in which the copies were compared, and does not change them.
+Rule 4: Later writes may have no quorum yet. So the result counts only after the leader has answered another FETCH with
+an identity that includes them, because that reply waits for their quorum.
 """
 
 from __future__ import annotations
@@ -73,6 +75,20 @@ def find_copies(
                 copies[key] = copy
     stale = {partitions[key] for key in compared if key not in copies}
     return copies, [key for key in sources if partitions[key] in stale]
+
+
+def later_identities(copies: Mapping[bytes, Collection], records: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
+    """Return the identities of the copies that have later writes than their leaders had reported."""
+    identities = {key: copy.identity() for key, copy in copies.items()}
+    return {key: identity for key, identity in identities.items() if identity != records[key]}
+
+
+def are_confirmed(identities: Mapping[bytes, bytes], records: Mapping[bytes, bytes]) -> bool:
+    """Return whether the leaders' `records` include all writes of some identities (rule 4)."""
+    return all(
+        is_identity(records[key]) and context_of(identity).is_within(context_of(records[key]))
+        for key, identity in identities.items()
+    )
 
 
 def is_later(copy: Collection, identity: bytes) -> bool:
