@@ -233,7 +233,9 @@ def _back_up(world: World) -> None:
 def _search(world: World) -> None:
     ask(world, 0, "FT.CREATE i SCHEMA t TAG n NUMERIC; HSET a t x n 1; HSET b t x o 2; HSET c t y; HSET d n 3")
     queries = "FT.SEARCH i @t:{x}; FT.AGGREGATE i * GROUPBY 1 @t REDUCE SUM 1 @n; FT.AGGREGATE i * LOAD 1 o; FT.INFO i"
-    _from_both(f"{queries}; FT.AGGREGATE i * GROUPBY 1 @t WITHCURSOR COUNT 1; FT.CURSOR READ i 1")(world)
+    _from_both(f"{queries}; FT.TAGVALS i t; FT.AGGREGATE i * GROUPBY 1 @t WITHCURSOR COUNT 1; FT.CURSOR READ i 1")(
+        world
+    )
 
 
 def _listen(world: World) -> None:
