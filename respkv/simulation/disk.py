@@ -142,8 +142,8 @@ class Disk:
         """The holds that receive what is logged."""
         self._identity = DirectoryIdentity(lock_inode=1, birth_ns=0)
         self._incarnation = self._sync_wanted = 0
-        self._saves: deque[tuple[str, bytes, dict[range, bytes]]] = deque()
-        """Small files are saved in order, as on a real node. Each has the purge that waits for it."""
+        self._saves: deque[tuple[str, bytes]] = deque()
+        """Small files are saved in order, as on a real node."""
         self._is_syncing = False
 
     @property
@@ -266,12 +266,9 @@ class Disk:
             else:
                 self._later(self.read_s, self._scan, token, partition, first_hash, limit)
         for save in departures.saves:
-            self._saves.append((*save, {}))
+            self._saves.append(save)
             self._later(self.sync_s, self._save)
-        if departures.purge_below is not None and self._saves:
-            # Rule 6 of `server.disk`: one of the files has the stamp of the flush.
-            self._saves[-1][2].update(departures.purge_below)
-        elif departures.purge_below is not None:
+        if departures.purge_below is not None:
             self._purge(departures.purge_below)
         if departures.freeze is not None:
             self._after(BATCH_PAUSE_S, self._write_batch, departures.freeze.batches(self._batch_rows), self.end)
@@ -306,10 +303,8 @@ class Disk:
             self._begin_sync()
 
     def _save(self) -> None:
-        name, data, flush_stamps = self._saves.popleft()
+        name, data = self._saves.popleft()
         self.files[name] = data
-        if flush_stamps:
-            self._purge(flush_stamps)
         self._report((turns.SAVED, name))
 
     # --- Tables.
