@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from operator import attrgetter
-from typing import Final, NamedTuple
+from operator import itemgetter
+from typing import Final
 
 from respkv.commands.shared.elements import elements_of
 from respkv.commands.shared.gathering import check_count
@@ -13,7 +13,7 @@ from respkv.commands.shared.options import options_in
 from respkv.commands.sorted_sets.basic import store
 from respkv.commands.sorted_sets.geo import encode_distance, encode_place, parse_place, parse_unit, place_of
 from respkv.datatypes.kinds.sorted_sets import SORTED_SET_KIND
-from respkv.datatypes.types.geohash import Area, Place, decode
+from respkv.datatypes.types.geohash import Area, Found, Place, decode
 from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import READ, WRITE, KeyPositions
@@ -21,6 +21,7 @@ from respkv.errors import ClientError, RefusalError, SyntaxProblemError, as_text
 from respkv.keyspace.keyspace import Keyspace
 from respkv.keyspace.limits import too_large
 from respkv.leader.notifications import KeyEvents
+from respkv.pulse import PULSE
 from respkv.resp.numbers import parse_double, parse_integer
 from respkv.resp.writer import array, bulk, bulks, integer
 
@@ -45,19 +46,12 @@ _SCANNED_MAX: Final = 32
 """Cells with more members are divided, because most of them may be outside the area."""
 _CANDIDATES_PER_RESULT: Final = 32
 """How many members to look at for each of the nearest ones, about. Most are outside the circle."""
+_DISTANCE_OF: Final = itemgetter(0)
+_NOWHERE: Final = Place(0.0, 0.0)
 _RANKS_MAX: Final = 1024
 _RADIUS_MIN_M: Final = 1.0
 _EVERYWHERE_M: Final = 1e9
 """Longer than any distance. Sizes may be infinite, which trigonometry does not like."""
-
-
-class _Found(NamedTuple):
-    """A member inside the area."""
-
-    distance_m: float
-    score: float
-    name: bytes
-    place: Place
 
 
 class _Search:
@@ -65,7 +59,7 @@ class _Search:
 
     def __init__(self, members: SortedSet) -> None:
         self._members = members
-        self._center = Place(0.0, 0.0)
+        self._center = _NOWHERE
         self._half_width_m = self._half_height_m = 0.0
         self.unit_m = 1.0
         self.given: set[bytes] = set()
@@ -96,9 +90,8 @@ class _Search:
             if width < 0 or height < 0:
                 raise ClientError("height or width cannot be negative")
         self.unit_m = parse_unit(words[-1])
-        self._half_width_m, self._half_height_m = (
-            min(size * self.unit_m / 2, _EVERYWHERE_M) for size in (width, height)
-        )
+        self._half_width_m = min(width * self.unit_m / 2, _EVERYWHERE_M)
+        self._half_height_m = min(height * self.unit_m / 2, _EVERYWHERE_M)
 
     def set_options(self, words: list[bytes], counts: Mapping[bytes, int]) -> None:
         """Take the options after the key.
@@ -138,7 +131,7 @@ class _Search:
         if b"ANY" in self.given and not self._count:
             raise ClientError("the ANY argument requires COUNT argument")
 
-    def found(self, db: Keyspace, words: list[bytes]) -> list[_Found]:
+    def found(self, db: Keyspace, words: list[bytes]) -> list[Found]:
         """Raises RefusalError if the members that it has to look at do not fit in memory."""
         if not self._members:
             return []
@@ -154,7 +147,8 @@ class _Search:
             except RefusalError:
                 raise too_large(_FEWER) from None
         if self._order or (self._count and not is_any):
-            found.sort(key=attrgetter("distance_m"), reverse=self._order == b"DESC")
+            PULSE.announce(len(found))
+            found.sort(key=_DISTANCE_OF, reverse=self._order == b"DESC")
         return found[: self._count] if self._count else found
 
 
@@ -175,31 +169,30 @@ class _Index:
             rank = self._ranks[score] = self._ranking.rank(score)
         return rank
 
-    def members_in(self, area: Area, limit: int = 0) -> list[_Found]:
+    def members_in(self, area: Area, limit: int = 0) -> list[Found]:
         return self._scan(area, area.scores(), limit)
 
-    def _scan(self, area: Area, scores: list[tuple[int, int]], limit: int) -> list[_Found]:
+    def _scan(self, area: Area, scores: list[tuple[int, int]], limit: int) -> list[Found]:
         window, seen_count = area.window(), 0
-        found: list[_Found] = []
+        found: list[Found] = []
         ranges = scores[::-1]
         while ranges:
+            PULSE.step()
             low, high = ranges.pop()
             start, stop = self._rank(low), self._rank(high)
             if stop - start > _SCANNED_MAX and high - low > 1:
                 ranges += area.quarters(low, high)[::-1]
                 continue
+            if start == stop:
+                continue
             seen_count += stop - start
             self._check(seen_count)
-            for score, name in window.select(self._ranking.slice(start, stop)):
-                place = decode(score)
-                distance_m = area.distance_to(place)
-                if distance_m is not None:
-                    found.append(_Found(distance_m, score, name, place))
-                    if len(found) == limit:
-                        return found
+            found += area.select(window.select(self._ranking.slice(start, stop)))
+            if 0 < limit <= len(found):
+                return found[:limit]
         return found
 
-    def nearest_in(self, area: Area, count: int) -> list[_Found]:
+    def nearest_in(self, area: Area, count: int) -> list[Found]:
         """Return the nearest members in an area, and some others.
 
         If it has many, look only as far from the center as necessary.
@@ -215,7 +208,7 @@ class _Index:
         while radius_m < area.reach_m():
             found = self.members_in(area.circle(radius_m))
             if area.is_box:
-                found = [member for member in found if area.distance_to(member.place) is not None]
+                found = area.select([(score, name) for _, score, name in found])
             if len(found) >= count:
                 return found
             radius_m *= 2
@@ -227,22 +220,25 @@ def _reply(db: Keyspace, words: list[bytes], search: _Search) -> bytes:
     found = search.found(db, words)
     if search.destination is not None:
         scored = [
-            (each.distance_m / search.unit_m if search.stores_distances else each.score, each.name) for each in found
+            (distance_m / search.unit_m if search.stores_distances else score, name)
+            for distance_m, score, name in found
         ]
         return store(db, search.destination, scored)
     if not search.given & _FIELDS:
-        return bulks([each.name for each in found])
+        return bulks([name for _, _, name in found])
     return array([_encode(each, search, db.resp) for each in found])
 
 
-def _encode(member: _Found, search: _Search, resp: int) -> bytes:
-    parts = [bulk(member.name)]
+def _encode(member: Found, search: _Search, resp: int) -> bytes:
+    PULSE.step()
+    distance_m, score, name = member
+    parts = [bulk(name)]
     if b"WITHDIST" in search.given:
-        parts.append(encode_distance(member.distance_m / search.unit_m))
+        parts.append(encode_distance(distance_m / search.unit_m))
     if b"WITHHASH" in search.given:
-        parts.append(integer(int(member.score)))
+        parts.append(integer(int(score)))
     if b"WITHCOORD" in search.given:
-        parts.append(encode_place(member.place, resp))
+        parts.append(encode_place(decode(score), resp))
     return array(parts)
 
 

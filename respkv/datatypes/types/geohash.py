@@ -8,8 +8,9 @@ digit, because replies show the results.
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
 from typing import Final, NamedTuple
+
+from respkv.pulse import PULSE
 
 LONGITUDE_MAX: Final = 180.0
 LATITUDE_MAX: Final = 85.05112878
@@ -23,8 +24,10 @@ _EARTH_HALF_M: Final = 20037726.37
 _RADIAN: Final = math.pi / 180.0
 _MARGIN: Final = 1e-6
 """A margin in degrees that allows for rounding errors."""
-_ROW_BITS: Final = int("01" * (_STEPS + 1), 2)
+_ROW_BITS: Final = 0x15_5555_5555_5555
 _COLUMN_BITS: Final = _ROW_BITS << 1
+_NEIGHBOURS: Final = [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)]
+"""The offsets of the columns and rows of a cell and its neighbours, in the order in which Redis reads them."""
 _ALPHABET: Final = "0123456789bcdefghjkmnpqrstuvwxyz"
 
 
@@ -35,6 +38,12 @@ class Place(NamedTuple):
     latitude: float
 
 
+_Point = tuple[float, float]
+"""A longitude and a latitude. Unlike a `Place`, it needs no allocation in compiled code."""
+Found = tuple[float, float, bytes]
+"""A member inside an area: its distance from the center in metres, its score and its name."""
+
+
 def is_valid(place: Place) -> bool:
     """Return whether a position can be stored. Positions near the poles cannot."""
     return abs(place.longitude) <= LONGITUDE_MAX and abs(place.latitude) <= LATITUDE_MAX
@@ -42,32 +51,42 @@ def is_valid(place: Place) -> bool:
 
 def encode(place: Place) -> int:
     """Return the score of a place."""
-    return _interleaved(*_column_and_row(place, _STEPS, LATITUDE_MAX))
+    return _bits_at((place.longitude, place.latitude), LATITUDE_MAX)
 
 
 def decode(score: float) -> Place:
     """Return the middle of the smallest cell, which is less than a metre from the place that was stored."""
+    longitude, latitude = _middle_of(score)
+    return Place(longitude, latitude)
+
+
+def _middle_of(score: float) -> _Point:
     if not 0 <= score < _SCORE_END:
         # Only a place on the very edge of the map has such a score, or ZADD has written it.
-        score = max(0.0, min(score, _SCORE_END * 4 - 1))
-    column, row = _separated(int(score))
-    west, south, east, north = _borders(column, row, _STEPS)
+        bits = _SCORE_END * 4 - 1 if score >= _SCORE_END * 4 else int(max(0.0, score))
+    else:
+        bits = int(score)
+    west, south, east, north = _borders(_squeezed(bits >> 1), _squeezed(bits), _STEPS)
     longitude, latitude = (west + east) / 2, (south + north) / 2
-    if score >= _SCORE_END:
-        longitude, latitude = min(longitude, LONGITUDE_MAX), min(latitude, LATITUDE_MAX)
-    return Place(longitude, latitude)
+    if bits >= _SCORE_END:
+        return min(longitude, LONGITUDE_MAX), min(latitude, LATITUDE_MAX)
+    return longitude, latitude
 
 
 def geohash(place: Place) -> str:
     """Return the standard geohash string (geohash.org) of a position. Its last character carries no information."""
-    bits = _interleaved(*_column_and_row(place, _STEPS, POLE))
+    bits = _bits_at((place.longitude, place.latitude), POLE)
     return "".join([_ALPHABET[bits >> shift & 31] for shift in range(47, -1, -5)]) + "0"
 
 
 def distance(one: Place, other: Place) -> float:
     """Return the distance in metres along the surface of a sphere."""
-    half = math.sin((other.longitude * _RADIAN - one.longitude * _RADIAN) / 2)
-    south, north = one.latitude * _RADIAN, other.latitude * _RADIAN
+    return _distance((one.longitude, one.latitude), (other.longitude, other.latitude))
+
+
+def _distance(one: _Point, other: _Point) -> float:
+    half = math.sin((other[0] * _RADIAN - one[0] * _RADIAN) / 2)
+    south, north = one[1] * _RADIAN, other[1] * _RADIAN
     if not half:
         return EARTH_RADIUS_M * abs(north - south)
     height = math.sin((north - south) / 2)
@@ -76,25 +95,42 @@ def distance(one: Place, other: Place) -> float:
     return 2.0 * EARTH_RADIUS_M * math.asin(min(math.sqrt(share), 1.0))
 
 
-def _column_and_row(place: Place, steps: int, latitude_max: float) -> tuple[int, int]:
+def _bits_at(point: _Point, latitude_max: float) -> int:
+    column, row = _column_and_row(point, _STEPS, latitude_max)
+    return _interleaved(column, row)
+
+
+def _column_and_row(point: _Point, steps: int, latitude_max: float) -> tuple[int, int]:
     """Return the column and the row of the cell that contains a place.
 
     Each side of the map has been halved `steps` times.
     """
-    column = (place.longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX)
-    row = (place.latitude + latitude_max) / (2 * latitude_max)
+    column = (point[0] + LONGITUDE_MAX) / (2 * LONGITUDE_MAX)
+    row = (point[1] + latitude_max) / (2 * latitude_max)
     return int(column * (1 << steps)), int(row * (1 << steps))
 
 
 def _interleaved(column: int, row: int) -> int:
-    """Interleave the bits of a column and a row. Parsing binary digits in base 4 spreads them two bits apart."""
-    return int(f"{column:b}", 4) << 1 | int(f"{row:b}", 4)
+    return _spread(column) << 1 | _spread(row)
 
 
-def _separated(bits: int) -> tuple[int, int]:
-    """Return the column and the row whose bits were interleaved."""
-    digits = f"{bits:054b}"
-    return int(digits[::2], 2), int(digits[1::2], 2)
+def _spread(bits: int) -> int:
+    """Move each bit of a column or a row to twice its position."""
+    bits = (bits | bits << 16) & 0x00_FFFF_0000_FFFF
+    bits = (bits | bits << 8) & 0xFF_00FF_00FF_00FF
+    bits = (bits | bits << 4) & 0x0F_0F0F_0F0F_0F0F
+    bits = (bits | bits << 2) & 0x33_3333_3333_3333
+    return (bits | bits << 1) & _ROW_BITS
+
+
+def _squeezed(bits: int) -> int:
+    """Undo `_spread`. The bits at odd positions are ignored."""
+    bits &= _ROW_BITS
+    bits = (bits | bits >> 1) & 0x33_3333_3333_3333
+    bits = (bits | bits >> 2) & 0x0F_0F0F_0F0F_0F0F
+    bits = (bits | bits >> 4) & 0xFF_00FF_00FF_00FF
+    bits = (bits | bits >> 8) & 0x00_FFFF_0000_FFFF
+    return (bits | bits >> 16) & 0xFFFF_FFFF
 
 
 def _borders(column: int, row: int, steps: int) -> tuple[float, float, float, float]:
@@ -108,20 +144,19 @@ def _borders(column: int, row: int, steps: int) -> tuple[float, float, float, fl
     )
 
 
-class Window(NamedTuple):
+class Window:
     """The first and last columns and rows of a part of the map, each with its bits where a score has them.
 
     Spreading the bits of numbers keeps their order, so a score can be compared without decoding it.
     """
 
-    west: int
-    south: int
-    east: int
-    north: int
+    def __init__(self, *, west: int, south: int, east: int, north: int) -> None:
+        self._west, self._south, self._east, self._north = west, south, east, north
 
     def select(self, members: list[tuple[float, bytes]]) -> list[tuple[float, bytes]]:
         """Return the scores and names that are inside. The scores must be from the ranges of `Area.scores`."""
-        west, south, east, north = self
+        PULSE.announce(len(members))
+        west, south, east, north = self._west, self._south, self._east, self._north
         return [
             member
             for member in members
@@ -129,14 +164,13 @@ class Window(NamedTuple):
         ]
 
 
-@dataclass(frozen=True, slots=True)
 class Area:
     """A circle or a box around a position. For a circle, both half sizes are the radius."""
 
-    center: Place
-    half_width_m: float
-    half_height_m: float
-    is_box: bool
+    def __init__(self, center: Place, half_width_m: float, half_height_m: float, *, is_box: bool) -> None:
+        self.center, self.is_box = center, is_box
+        self.half_width_m, self.half_height_m = half_width_m, half_height_m
+        self._point: _Point = (center.longitude, center.latitude)
 
     def reach_m(self) -> float:
         """Return how far the area reaches from its center."""
@@ -147,22 +181,33 @@ class Area:
 
     def distance_to(self, place: Place) -> float | None:
         """Return how far a place is from the center, or None if it is outside."""
+        return self._distance_to((place.longitude, place.latitude))
+
+    def _distance_to(self, point: _Point) -> float | None:
+        center = self._point
         if self.is_box:
-            latitude_m = EARTH_RADIUS_M * abs(self.center.latitude * _RADIAN - place.latitude * _RADIAN)
-            if (
-                latitude_m > self.half_height_m
-                or distance(place, Place(self.center.longitude, place.latitude)) > self.half_width_m
-            ):
+            latitude_m = EARTH_RADIUS_M * abs(center[1] * _RADIAN - point[1] * _RADIAN)
+            if latitude_m > self.half_height_m or _distance(point, (center[0], point[1])) > self.half_width_m:
                 return None
-            return distance(self.center, place)
-        found = distance(self.center, place)
+            return _distance(center, point)
+        found = _distance(center, point)
         return found if found <= self.half_width_m else None
+
+    def select(self, members: list[tuple[float, bytes]]) -> list[Found]:
+        """Return those of some scores and names that are inside."""
+        found: list[Found] = []
+        for score, name in members:
+            PULSE.step()
+            distance_m = self._distance_to(_middle_of(score))
+            if distance_m is not None:
+                found.append((distance_m, score, name))
+        return found
 
     def scores(self) -> list[tuple[int, int]]:
         """Return the score ranges [start, end) that cover the area: the ranges of one cell and of its neighbours."""
         west, south, east, north = self._bounds()
         steps = self._steps()
-        column, row = _column_and_row(self.center, steps, LATITUDE_MAX)
+        column, row = _column_and_row(self._point, steps, LATITUDE_MAX)
         count = 1 << steps
         is_covered = (
             _borders(column, (row + 1) % count, steps)[3] >= north
@@ -172,19 +217,14 @@ class Area:
         )
         if steps > 1 and not is_covered:
             steps -= 1
-            column, row = _column_and_row(self.center, steps, LATITUDE_MAX)
+            column, row = _column_and_row(self._point, steps, LATITUDE_MAX)
             count = 1 << steps
-        cells = [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)]
-        if steps > 1:
-            borders = _borders(column, row, steps)
-            unneeded = {
-                (0, -1): borders[1] < south,
-                (0, 1): borders[3] > north,
-                (-1, 0): borders[0] < west,
-                (1, 0): borders[2] > east,
-            }
-            cells = [(x, y) for x, y in cells if not (unneeded.get((x, 0)) or unneeded.get((0, y)))]
-        found = [_interleaved((column + x) % count if x else column, (row + y) % count if y else row) for x, y in cells]
+        borders = _borders(column, row, steps)
+        found: list[int] = []
+        for x, y in _NEIGHBOURS:
+            is_aside = (x < 0 and borders[0] < west) or (x > 0 and borders[2] > east)
+            if steps == 1 or not (is_aside or (y < 0 and borders[1] < south) or (y > 0 and borders[3] > north)):
+                found.append(_interleaved((column + x) % count if x else column, (row + y) % count if y else row))
         shift = 2 * (_STEPS - steps)
         # On the largest cells, the neighbours on both sides are the same.
         return [(cell << shift, cell + 1 << shift) for cell in dict.fromkeys(found)]
@@ -195,9 +235,8 @@ class Area:
         size = (high - low) >> 2
         steps = _STEPS - (size.bit_length() >> 1)
         found: list[tuple[int, int]] = []
-        for start in range(low, high, size):
-            column, row = _separated(start // size)
-            west, south, east, north = _borders(column, row, steps)
+        for cell in range(low // size, high // size):
+            west, south, east, north = _borders(_squeezed(cell >> 1), _squeezed(cell), steps)
             # The shortest way to the middle of the cell may cross the antimeridian.
             aside = abs((west + east) / 2 - self.center.longitude)
             above = abs((south + north) / 2 - self.center.latitude)
@@ -205,17 +244,17 @@ class Area:
                 min(aside, 360 - aside) <= width + (east - west) / 2 + _MARGIN
                 and above <= height + (north - south) / 2 + _MARGIN
             ):
-                found.append((start, start + size))
+                found.append((cell * size, (cell + 1) * size))
         return found
 
     def window(self) -> Window:
         """Return a range of columns and rows that contains the area."""
         width, height = self._half_sizes()
-        longitude, latitude = self.center
+        longitude, latitude = self._point
         west, east = longitude - width - _MARGIN, longitude + width + _MARGIN
         south, north = latitude - height - _MARGIN, latitude + height + _MARGIN
-        low = encode(Place(max(west, -LONGITUDE_MAX), max(south, -LATITUDE_MAX)))
-        high = encode(Place(min(east, LONGITUDE_MAX), min(north, LATITUDE_MAX)))
+        low = _bits_at((max(west, -LONGITUDE_MAX), max(south, -LATITUDE_MAX)), LATITUDE_MAX)
+        high = _bits_at((min(east, LONGITUDE_MAX), min(north, LATITUDE_MAX)), LATITUDE_MAX)
         # The area may continue beyond the antimeridian, and scores beyond the edges of the map count as on them.
         is_around = west <= -LONGITUDE_MAX or east >= LONGITUDE_MAX
         return Window(
@@ -248,7 +287,7 @@ class Area:
 
     def _bounds(self) -> tuple[float, float, float, float]:
         """Return the western, southern, eastern and northern end of the area."""
-        longitude, latitude = self.center
+        longitude, latitude = self._point
         height = self.half_height_m / EARTH_RADIUS_M / _RADIAN
         # The side that is nearer to the pole spans more degrees.
         widest = latitude - height if latitude < 0 else latitude + height
