@@ -27,7 +27,7 @@ from typing import Final
 
 import msgspec
 
-from respkv.datatypes.elements import sections
+from respkv.datatypes.elements import runs, sections
 from respkv.datatypes.elements.causal_context import FOLDER, ONE_INTERVAL, STAMP_MAX, CausalContext, context_of
 from respkv.datatypes.elements.cells import (
     Cell,
@@ -463,7 +463,10 @@ class Collection(Parts):
         for kind, theirs in other.parts.items():
             part = self._part_of(kind)
             if self._may_load(part, theirs.cells.count) and self._are_new(theirs.cells):
-                part.load([theirs.cells.together()])
+                if theirs.cells.is_divided:
+                    part.load_sections(theirs.cells)
+                else:
+                    part.load([theirs.cells.together()])
                 continue
             for name, cell in theirs.cells.items():
                 if (mine := part.cells.get(name)) != cell:
@@ -488,7 +491,9 @@ class Collection(Parts):
         if seen is None and is_delta and not self.gone and self.is_divided():
             seen = self._begin_interval(record[INTERVALS_AT:INTERVAL_AFTER_AT], stamp_at(record, INTERVAL_AFTER_AT))
         if seen is None or seen[-1] != stamp_at(record, INTERVAL_AFTER_AT):
-            return self.merge(open_record(record, is_divisible=False))
+            return self.merge(_open_packed(record) or open_record(record, is_divisible=False))
+        if not self.parts and (other := _open_packed(record)) is not None:
+            return self.merge(other)
         changed, gone = take_short_body(record)
         if len(gone) > sections.CELLS_MAX:
             gone = self._remove_ranges(gone)
@@ -520,11 +525,16 @@ class Collection(Parts):
 
     def _are_new(self, theirs: Cells) -> bool:
         """Return whether the cells of a decoded record are single entries that this copy has not seen."""
-        if theirs.is_divided:
+        if not theirs.is_divided:
+            return self._are_unseen(theirs.together())
+        if theirs.count < runs.LONG_CELLS_MIN:
             return False
-        PULSE.announce(theirs.count)
+        return all(self._are_unseen(section.view()) for _, section in theirs.sections())
+
+    def _are_unseen(self, cells: dict[bytes, Cell]) -> bool:
+        PULSE.announce(len(cells))
         version = b""
-        for cell in theirs.together().values():
+        for cell in cells.values():
             if not isinstance(cell, bytes):
                 return False
             if not version or not cell.startswith(version):
@@ -765,8 +775,10 @@ class Collection(Parts):
     def pack(self) -> bytes:
         """Serialize this copy as a record. If an equivalent plain record exists, that is returned instead."""
         plain = self.plain()
-        if plain is not None:
-            return plain
+        return self.pack_collection() if plain is None else plain
+
+    def pack_collection(self) -> bytes:
+        """Return the identity and the elements. No section of a large collection is decoded."""
         if not self.is_divided():
             return self.identity() + self.pack_elements()
         head = self.identity()
@@ -872,7 +884,7 @@ def open_record(record: bytes, *, is_divisible: bool = True) -> Collection:
         return Collection(CausalContext())
     form = record[FORM_AT]
     if form == COLLECTION:
-        return _unpack(record, is_divisible=is_divisible)
+        return (_open_packed(record) if is_divisible else None) or _unpack(record, is_divisible=is_divisible)
     if form == SIBLINGS:
         newest = record[:VERSION_BYTES]
         kept = [sibling for sibling in siblings_in(record) if sibling[:VERSION_BYTES] == newest]
@@ -886,6 +898,18 @@ def open_record(record: bytes, *, is_divisible: bool = True) -> Collection:
     if form == VALUE or (form == VALUE_EXPIRING and len(record) > EXPIRED_BYTES):
         part = collection.parts[STRING] = new_part(STRING)
         part.replace(b"", record[:VERSION_BYTES] + value)
+    return collection
+
+
+def _open_packed(record: bytes) -> Collection | None:
+    """Open a long record with packed sections. Returns None if it has to be decoded whole (see `elements.runs`)."""
+    found = runs.runs_of(record)
+    cells = None if found is None else found.cells()
+    if found is None or cells is None:
+        return None
+    collection = Collection(context_of(record))
+    collection.expiry = record[EXPIRY_AT:INTERVALS_COUNT_AT]
+    collection.parts[found.kind] = KINDS.all[found.kind].new_part(cells)
     return collection
 
 

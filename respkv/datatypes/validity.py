@@ -18,6 +18,7 @@ from respkv.datatypes.elements.cells import (
 )
 from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.receipts import NAME_AT, RECEIPTS
+from respkv.datatypes.elements.runs import Runs, decode_run, runs_of
 from respkv.datatypes.kinds.base import PartKind
 from respkv.datatypes.kinds.table import KINDS, first_kind
 from respkv.datatypes.packed import is_counter
@@ -109,6 +110,9 @@ def _context_of(record: bytes) -> CausalContext | None:
 
 def _is_collection(record: bytes) -> bool:
     context = _context_of(record)
+    runs = runs_of(record)
+    if runs is not None:
+        return context is not None and _are_runs(runs, record, context)
     try:
         parts, gone = read_body(record)
     except msgspec.MsgspecError:
@@ -117,15 +121,34 @@ def _is_collection(record: bytes) -> bool:
         return False
     for code, cells in parts.items():
         kind = KINDS.all.get(code)
-        if kind is None or not cells:
+        if kind is None or not cells or not _are_cells(kind, cells, record, context):
             return False
-        if not _are_new_values(cells, record):
-            for cell in cells.values():
-                if not (_is_value(cell, context) if isinstance(cell, bytes) else _are_entries(kind, cell, context)):
+    return _are_removals(gone, parts, record)
+
+
+def _are_cells(kind: PartKind, cells: dict[bytes, Cell], record: bytes, context: CausalContext) -> bool:
+    if not _are_new_values(cells, record):
+        for cell in cells.values():
+            if not (_is_value(cell, context) if isinstance(cell, bytes) else _are_entries(kind, cell, context)):
+                return False
+    return kind.are_valid(cells)
+
+
+def _are_runs(runs: Runs, record: bytes, context: CausalContext) -> bool:
+    """Check a long record run by run. Its cells usually share one version, which is checked only once for each run."""
+    if record[TYPE_AT] != runs.kind or has_timer(record):
+        return False
+    kind = KINDS.all[runs.kind]
+    for run in runs.packed():
+        cells, version = decode_run(run), b""
+        for cell in cells.values():
+            if not version or not cell.startswith(version):
+                version = cell[:VERSION_BYTES]
+                if not _is_value(version, context):
                     return False
         if not kind.are_valid(cells):
             return False
-    return _are_removals(gone, parts, record)
+    return True
 
 
 def _are_removals(gone: list[tuple[int, bytes, bytes]], parts: dict[int, Any], record: bytes) -> bool:

@@ -31,7 +31,7 @@ from respkv.storage.garbage import Garbage
 from respkv.storage.paged_rows import open_root
 from respkv.storage.section_cache import SectionCache
 from respkv.storage.stored_collections import StoredCollections
-from respkv.versions.records import is_collection
+from respkv.versions.records import context_end, is_collection
 
 OPEN_BYTES = 1200
 OPEN_CELL_BYTES = 110
@@ -114,6 +114,12 @@ class OpenCollections:
     def borrow(self, key: bytes, collection: Collection) -> None:
         """Add a collection only for reading. It is not measured, and no order is built before a command needs it."""
         self._open[key] = collection
+
+    def return_borrowed(self) -> None:
+        """Forget all collections of a scratch store that has only borrowed ones."""
+        self._open.clear()
+        self._used.clear()
+        self._unmeasured_caches.clear()
 
     def hold_root(self, key: bytes, root: bytes) -> None:
         """Open and add a large collection, given its root row from the tables."""
@@ -318,11 +324,11 @@ class OpenCollections:
         collection = self._open.get(key) if record else None
         if collection is None:
             return record
-        packed = collection.pack_elements()
-        self.measure(key, collection, len(packed))
         # The store's identity may lack the latest changes of this turn. A record is invalid if it has elements that its
         # identity does not cover, so use the collection's own.
-        return collection.identity() + packed
+        whole = collection.pack_collection()
+        self.measure(key, collection, len(whole) - context_end(whole))
+        return whole
 
     def is_open(self, key: bytes) -> bool:
         return key in self._open

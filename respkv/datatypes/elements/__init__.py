@@ -7,6 +7,7 @@
 `packed_units`    finds and changes single elements of a unit without unpacking it
 `directory`       finds the unit of a place or of a rank
 `sections`        the cells of one type, which are divided once they are many or long
+`runs`            makes packed sections from a long record, without decoding all its cells at once
 `receipts`        how much of each total a deletion has removed
 `names`           random names of one type, and scans through all of them
 `parts`           the elements of one type, and the delta of their changes

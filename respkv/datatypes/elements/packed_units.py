@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 import msgspec
-from librt.strings import read_u16_be, read_u64_be
+from librt.strings import read_u16_be, read_u32_be, read_u64_be
 
 Piece = Any
 """Bytes or a view of bytes, for `bytes.join`."""
@@ -24,6 +24,7 @@ UNKNOWN: Final = 0
 _BIN_8: Final = 0xC4
 _BIN_16: Final = 0xC5
 _MAP_16: Final = 0xDE
+_MAP_32: Final = 0xDF
 _ARRAY_16: Final = 0xDC
 _FIXED_MAP: Final = 0x80
 _FIXED_ARRAY: Final = 0x90
@@ -118,14 +119,29 @@ def without_member(packed: bytes, at: int, member: bytes, *, count: int) -> byte
     return _spliced(packed, at, end, b"", count=count, is_map=False)
 
 
+# --- maps of any size
+
+
+def map_header(count: int) -> bytes:
+    if count <= _FIXED_COUNT_MAX:
+        return b"%c" % (_FIXED_MAP + count)
+    return b"\xde" + count.to_bytes(2, "big") if count < 1 << 16 else b"\xdf" + count.to_bytes(4, "big")
+
+
+def map_start(packed: bytes) -> tuple[int, int]:
+    """Return the number of items of a map, and the offset of the first one. Anything but a map has no items."""
+    marker = packed[0]
+    if marker == _MAP_16:
+        return int(read_u16_be(packed, 1)), 3
+    if marker == _MAP_32:
+        return int(read_u32_be(packed, 1)), 5
+    return (marker - _FIXED_MAP if _FIXED_MAP <= marker < _FIXED_ARRAY else 0), 1
+
+
 def joined_maps(maps: list[bytes], *, count: int) -> list[Piece]:
     """Return pieces that join to one MessagePack map with the `count` items of these maps. Nothing is copied."""
-    pieces: list[Piece] = []
-    if count <= _FIXED_COUNT_MAX:
-        pieces.append(b"%c" % (_FIXED_MAP + count))
-    else:
-        pieces.append(b"\xde" + count.to_bytes(2, "big") if count < 1 << 16 else b"\xdf" + count.to_bytes(4, "big"))
+    pieces: list[Piece] = [map_header(count)]
     for packed in maps:
-        start = 1 if packed[0] < _MAP_16 else 3 if packed[0] == _MAP_16 else 5
+        _, start = map_start(packed)
         pieces.append(memoryview(packed)[start:])
     return pieces

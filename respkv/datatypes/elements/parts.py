@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from respkv.datatypes.elements import runs
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import (
     NO_VERSION,
@@ -34,7 +35,6 @@ from respkv.versions.records import ACTOR_AT, VERSION_BYTES, have_same, stamp_at
 CHUNK_CELLS: Final = 256
 """A bulk load versions and packs this many cells at a time."""
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode_chunk: Final = msgspec.msgpack.Decoder(dict[bytes, bytes]).decode
 
 
 class Changes:
@@ -58,6 +58,14 @@ class Changes:
         self.loaded_count += len(cells)
         PULSE.announce_bytes(len(self.loaded[-1]))
 
+    def divide_loaded(self) -> Cells:
+        """Return the cells of a bulk load in sections by hash. `loaded` then shares their bytes."""
+        loaded = self.loaded
+        assert loaded is not None
+        cells = runs.by_hash(_drained(loaded), count=self.loaded_count, size=sum(map(len, loaded)))
+        self.loaded = [section.pack() for _, section in cells.sections()]
+        return cells
+
     def unpack_loaded(self) -> None:
         """Move the cells of a bulk load into `after` and `before`. Call it before reading those."""
         loaded, after, before = self.loaded, self.after, self.before
@@ -67,7 +75,7 @@ class Changes:
         self.loaded, self.loaded_count = None, 0
         for packed in loaded:
             PULSE.step(CHUNK_CELLS)
-            self.after.update(_decode_chunk(packed))
+            self.after.update(runs.decode_run(packed))
         for place, (name, cell) in enumerate(after.items()):
             PULSE.step()
             self.note(name, before[place], cell)
@@ -90,6 +98,13 @@ class Changes:
         for name, old in zip(self.after, self.before, strict=True):
             part.replace(name, old)
         part.after_undo()
+
+
+def _drained(chunks: list[bytes]) -> Iterator[bytes]:
+    """Yield the chunks and empty their list, so that each is freed after its use."""
+    chunks.reverse()
+    while chunks:
+        yield chunks.pop()
 
 
 class Part:
@@ -150,6 +165,10 @@ class Part:
     def load(self, chunks: Iterable[dict[bytes, Cell]]) -> None:
         """Add many cells without new versions (see `Cells.load`). The caller has checked `can_load`."""
         self.cells.load(chunks)
+
+    def load_sections(self, cells: Cells) -> None:
+        """Like `load`, for cells that are divided already. Packed sections share their bytes with the original."""
+        self.cells.fill([(start, section.copy()) for start, section in cells.sections()])
 
     def after_undo(self) -> None:
         """Drop any state that was derived from changes that have just been undone."""
@@ -281,10 +300,21 @@ class Part:
     def put_all(self, elements: Iterable[tuple[bytes, bytes]]) -> None:
         """Write (name, value) pairs with distinct names, like `put`. An empty part takes them as a *bulk load*."""
         if self.can_load() and not self.touched.before and not self.touched.loaded_count:
-            self.load(self._versioned(iter(elements)))
+            self._load_written(self._versioned(iter(elements)))
         else:
             for name, value in elements:
                 self.put(name, value)
+
+    def _load_written(self, chunks: Iterator[dict[bytes, Cell]]) -> None:
+        """Load the chunks of `_versioned`. With many cells in random order, `load` would keep all sections open."""
+        first = list(islice(chunks, runs.LONG_CELLS_MIN // CHUNK_CELLS + 1))
+        if self.touched.loaded_count < runs.LONG_CELLS_MIN:
+            self.load(iter(first))
+            return
+        first.clear()
+        for _ in chunks:
+            pass  # `touched` keeps each chunk in packed form.
+        self.load_sections(self.touched.divide_loaded())
 
     def _versioned(self, elements: Iterator[tuple[bytes, bytes]]) -> Iterator[dict[bytes, Cell]]:
         """Yield the cells of these elements in chunks, and note them for the next delta."""
@@ -363,6 +393,9 @@ class OrderedPart(PlainPart):
     """The elements of a list or a stream."""
 
     __slots__ = ()
+
+    def _load_written(self, chunks: Iterator[dict[bytes, Cell]]) -> None:
+        self.load(chunks)  # They are in order, so only the last sections are open.
 
     def remove_range(self, start: int, stop: int) -> None:
         """Remove the cells from the rank `start` up to `stop`, which is not included."""

@@ -403,10 +403,10 @@ class Cells(Directory):
         return True
 
     def _split(self, section: Section) -> None:
-        bounds, pieces = self._pieces_of(section)
+        bounds, pieces = self.pieces_of(section)
         self.divide(bounds, pieces)
 
-    def _pieces_of(self, section: Section) -> tuple[list[bytes], list[Unit]]:
+    def pieces_of(self, section: Section) -> tuple[list[bytes], list[Unit]]:
         """Return the bounds and the equal sections that replace a full one. Each is half full, or somewhat more."""
         PULSE.announce(section.count)
         cells = section.open()
@@ -481,7 +481,7 @@ class Cells(Directory):
             added = Section({name: cells.pop(name)})
             starts, pieces = [min(cells)], [added, _measured_section(cells, size)]
         else:
-            starts, pieces = self._pieces_of(section)
+            starts, pieces = self.pieces_of(section)
         bounds[at:at] = starts
         units[at : at + 1] = pieces
         if at >= count - OPEN_SECTIONS_MAX:

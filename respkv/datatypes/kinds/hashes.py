@@ -163,7 +163,7 @@ def _count_expired(deadlines: Deadlines, now_ms: int) -> tuple[int, int]:
 
 
 def _strings(reader: Reader) -> dict[bytes, bytes]:
-    return paired([reader.string() for _ in range(2 * reader.length())])
+    return paired(reader.strings(2 * reader.length()))
 
 
 def _zipmap(reader: Reader) -> dict[bytes, bytes]:

@@ -12,8 +12,8 @@ from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.base import Kind, Pieces, by_section, have_short_names
 from respkv.datatypes.rdb.encoding import FileReader, Reader, string
 from respkv.datatypes.rdb.listpacks import intset_elements, listpack_elements
-from respkv.datatypes.rdb.values import counted_head, counted_payload, named, read_strings
-from respkv.errors import NotAnIntegerError
+from respkv.datatypes.rdb.values import counted_head, counted_payload, read_strings
+from respkv.errors import MalformedDumpError, NotAnIntegerError
 from respkv.resp.numbers import parse_integer
 from respkv.versions.records import SET, VERSION_BYTES
 
@@ -119,7 +119,10 @@ def _listpack(reader: Reader) -> dict[bytes, bytes]:
 
 
 def _set(members: list[bytes]) -> dict[bytes, bytes]:
-    return named([(member, b"") for member in members])
+    found = dict.fromkeys(members, b"")
+    if len(found) != len(members):
+        raise MalformedDumpError
+    return found
 
 
 SET_KIND: Final = SetKind()

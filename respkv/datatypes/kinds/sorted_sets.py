@@ -104,7 +104,14 @@ def _texts(reader: Reader) -> dict[bytes, bytes]:
 
 
 def _doubles(reader: Reader) -> dict[bytes, bytes]:
-    return named([(reader.string(), _packed(reader.double())) for _ in range(reader.length())])
+    count = reader.length()
+    scores: dict[bytes, bytes] = {}
+    for _ in range(count):
+        member = reader.string()
+        scores[member] = _packed(reader.double())
+    if len(scores) != count:
+        raise MalformedDumpError
+    return scores
 
 
 def _in_steps(number: int, reader: Reader) -> Iterator[tuple[bytes, ...]]:

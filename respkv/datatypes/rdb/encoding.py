@@ -154,6 +154,21 @@ class Reader:
             raise MalformedDumpError
         return b"%d" % int.from_bytes(self.take(_INTEGER_BYTES[form]), "little", signed=True)
 
+    def strings(self, count: int) -> list[bytes]:
+        """Read `count` strings. Those below 64 bytes need no further call."""
+        found: list[bytes] = []
+        data, at, end = self._data, self.position, self._unchecked_until - 0x40
+        for _ in range(count):
+            if at < end and (size := data[at]) < 0x40:
+                at += size + 1
+                found.append(data[at - size : at])
+            else:
+                self.position = at
+                found.append(self.string())
+                at = self.position
+        self.position = at
+        return found
+
     def elements(self, unpack: Callable[[bytes], Iterator[bytes]]) -> list[bytes]:
         """Read a string in one of the forms of `listpacks`. Raises ClientError if the payload has too many elements."""
         found = list(islice(unpack(self.string()), self._elements_left + 1))

@@ -36,7 +36,7 @@ def counted_payload(number: int, elements: list[bytes]) -> bytes:
 
 
 def read_strings(reader: Reader) -> list[bytes]:
-    return [reader.string() for _ in range(reader.length())]
+    return reader.strings(reader.length())
 
 
 def named(pairs: list[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
@@ -49,4 +49,8 @@ def named(pairs: list[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
 
 def paired(words: list[bytes]) -> dict[bytes, bytes]:
     """Like `named`, for a flat list of alternating names and values."""
-    return named(list(zip(words[::2], words[1::2], strict=True)))
+    alternating = iter(words)
+    elements = dict(zip(alternating, alternating, strict=True))
+    if 2 * len(elements) != len(words):
+        raise MalformedDumpError
+    return elements

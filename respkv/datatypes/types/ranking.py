@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import chain
 from typing import Final
 
 import msgspec
@@ -25,6 +26,9 @@ MEMBER_BYTES: Final = 50
 """The memory overhead of a member, in addition to its length."""
 NAME_AT: Final = 9
 """Where the name begins in a ranked member."""
+SORTED_AT_ONCE: Final = 8192
+"""About how many members `Ranking.load_packed` decodes at a time."""
+_RANGES_MAX: Final = 64
 _FIRST_STRIDE: Final = 36
 _STRIDE_DIVISOR: Final = 6
 _SCORE: Final = struct.Struct(">d")
@@ -150,6 +154,43 @@ def _members_of(unit: Unit) -> list[bytes]:
     return _as_block(unit).open()
 
 
+def _packed_blocks(members: list[bytes]) -> list[tuple[bytes, Unit]]:
+    """Divide sorted members into equal blocks, up to three quarters full. Returns each with its first member."""
+    by_length = 4 * sum(map(len, members)) // (3 * sections.SECTION_BYTES_MAX)
+    step = -(-len(members) // (max(by_length, 4 * len(members) // (3 * sections.CELLS_MAX)) + 1))
+    found: list[tuple[bytes, Unit]] = []
+    for at in range(0, len(members), step):
+        block = Block(members[at : at + step])
+        block.packed, block.members = block.pack(), None
+        found.append((members[at], block))
+    return found
+
+
+def _sorted_ranges(batches: Iterator[list[bytes]], *, count: int) -> Iterator[list[bytes]]:
+    """Sort about `count` members, and yield them range by range. The other ranges stay packed meanwhile.
+
+    This is a sample sort. The ranges are about equal if the first batch is a random sample.
+    """
+    sample = sorted(next(batches))
+    step = len(sample) // min(count // SORTED_AT_ONCE + 1, _RANGES_MAX) + 1
+    bounds = sample[step::step]
+    ranges: list[list[bytes]] = [[] for _ in range(len(bounds) + 1)]
+    for batch in chain([sample], batches):
+        batch.sort()
+        start = 0
+        for number, pieces in enumerate(ranges):
+            stop = bisect_left(batch, bounds[number]) if number < len(bounds) else len(batch)
+            pieces.append(_encode(batch[start:stop]))
+            start = stop
+    for pieces in ranges:
+        members: list[bytes] = []
+        while pieces:
+            members.extend(_decode(pieces.pop()))
+        PULSE.announce(len(members))
+        members.sort()
+        yield members
+
+
 class Ranking(Directory):
     """A sorted set of ranked members. An added member must be new, and a removed member must exist."""
 
@@ -173,6 +214,13 @@ class Ranking(Directory):
         by_length = 4 * whole.packed_bytes // (3 * sections.SECTION_BYTES_MAX) + 1
         step = max(min(3 * sections.CELLS_MAX // 4, whole.count // by_length), 1)
         self.fill_with(members[step::step], [Block(members[at : at + step]) for at in range(0, len(members), step)])
+
+    def load_packed(self, batches: Iterator[list[bytes]], *, count: int) -> None:
+        """Like `load`, with a fraction of the memory. The batches have `count` members in all, and none is empty."""
+        blocks: list[tuple[bytes, Unit]] = []
+        for members in _sorted_ranges(batches, count=count):
+            blocks += _packed_blocks(members)
+        self.fill_with([first for first, _ in blocks[1:]], [block for _, block in blocks])
 
     def unit_class(self) -> Callable[[], Unit]:
         return Block

@@ -39,7 +39,7 @@ from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.elements.receipts import NAME_AT
 from respkv.datatypes.elements.sections import Cells, as_section
-from respkv.datatypes.types.ranking import Ranking, name_in, ranked_as
+from respkv.datatypes.types.ranking import SORTED_AT_ONCE, Ranking, name_in, ranked_as
 from respkv.pulse import PULSE
 from respkv.versions.records import STAMP_BYTES, VERSION_BYTES, stamp_at
 
@@ -86,6 +86,23 @@ class SortedSet(Part):
         if self._ranking is not None or self.cells.is_divided:
             ranking = self._ranking = Ranking([])
             ranking.load([ranked_as(self._score_to_rank(name, cell), name) for name, cell in self.cells.items()])
+
+    def load_sections(self, cells: Cells) -> None:
+        super().load_sections(cells)
+        if self._ranking is not None or self.cells.is_divided:
+            ranking = self._ranking = Ranking([])
+            ranking.load_packed(self._ranked_batches(), count=cells.count)
+
+    def _ranked_batches(self) -> Iterator[list[bytes]]:
+        """Yield the ranked members of cells with single entries. Sections are ranges of hashes, so random samples."""
+        batch: list[bytes] = []
+        for _, section in self.cells.sections():
+            if len(batch) >= SORTED_AT_ONCE:
+                yield batch
+                batch = []
+            cells: dict[bytes, bytes] = section.view()
+            batch += [ranked_as(cell[VERSION_BYTES:SCORE_END], name) for name, cell in cells.items()]
+        yield batch
 
     def elements(self) -> Iterator[tuple[bytes, bytes]]:
         for _, _, unit in self.cells.spans():
