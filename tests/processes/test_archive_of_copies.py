@@ -96,7 +96,9 @@ def test_a_restored_node_in_its_living_cluster_begins_a_new_chain_by_itself(tmp_
 
 
 def test_a_node_outlasts_a_proxy_that_answers_404_and_a_bucket_that_is_full(tmp_path, monkeypatch):
-    directives = ["--archive-url", URL, "--archive-retention", "20", "--memtable-size", "1mb"]
+    # With the default retention, the first base stays the only one. So all large writes are in the log after it, and
+    # the room that they free does not depend on when a base was due.
+    directives = ["--archive-url", URL, "--memtable-size", "1mb"]
     with running_fake_s3(monkeypatch) as s3, running_cluster(tmp_path, count=1, directives=directives) as cluster:
         node = cluster[0]
         wait_archived(cluster)
@@ -114,4 +116,7 @@ def test_a_node_outlasts_a_proxy_that_answers_404_and_a_bucket_that_is_full(tmp_
         s3.quota_bytes = s3.size_bytes()
         assert node.ask("SET", "key", os.urandom(100_000)) == b"OK"
         wait_until("the bucket is full", lambda: "QuotaExceeded" in node.log())
+        kill_and_wait_for_shippers(node)
+        node.start("--archive-retention", "10")
         wait_archived(cluster)
+        assert "the storage has been full for longer than archive-retention" in node.log()
