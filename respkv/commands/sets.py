@@ -17,6 +17,7 @@ from respkv.commands.shared.elements import (
     random_names,
     remove,
     remove_named,
+    sifted,
 )
 from respkv.commands.shared.gathering import check_named, check_several, check_whole
 from respkv.commands.shared.options import parse_options
@@ -33,7 +34,7 @@ from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.internal_names import MEMBER, NOTHING
 from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least
-from respkv.resp.writer import ONE, ZERO, array, bulk, bulks, integer, set_of
+from respkv.resp.writer import ONE, ZERO, array, bulk, bulk_set, bulks, integer
 from respkv.transport.steps import Lead, Steps
 from respkv.versions.records import SET
 
@@ -87,7 +88,7 @@ def smembers(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _reply(db: Keyspace, members: Iterable[bytes]) -> bytes:
-    return set_of([bulk(member) for member in in_order_of_redis(list(members))], db.resp)
+    return bulk_set(in_order_of_redis(list(members)), db.resp)
 
 
 @key_command("SCARD key", flags="readonly fast", group="set", access=EITHER)
@@ -213,8 +214,7 @@ def _union(sets: list[Cells]) -> list[bytes]:
 
 def _difference(sets: list[Cells]) -> list[bytes]:
     """Return the members of the first set that no other one has."""
-    first, *others = sets
-    return [member for member in first if not any(member in other for other in others)]
+    return sifted(sets[0], sets[1:], is_in=False)
 
 
 _COMBINE: Final[dict[bytes, Callable[[list[Cells]], list[bytes]]]] = {

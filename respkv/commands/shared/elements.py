@@ -15,10 +15,11 @@ from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.cells import AT_LEAST, AT_MOST
 from respkv.datatypes.elements.directory import Directory
 from respkv.datatypes.elements.names import lists_all, sample
-from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.elements.sections import Cells, as_section
 from respkv.datatypes.kinds.base import E, Kind
 from respkv.errors import ClientError
 from respkv.keyspace.keyspace import Keyspace
+from respkv.pulse import PULSE
 from respkv.resp.numbers import INTEGER_MAX, parse_signed
 from respkv.resp.writer import bulk, integer
 
@@ -35,12 +36,30 @@ def elements_of(db: Keyspace, key: bytes, kind: Kind[E, Any]) -> E:
 def common_names(sets: list[Cells], limit: int = 0) -> list[bytes]:
     """Return the members that all sets have, but no more than `limit` if it is given."""
     smallest, *others = sorted(sets, key=len)
+    if not limit:
+        return sifted(smallest, others, is_in=True)
     found: list[bytes] = []
     for member in smallest:
         if all(member in other for other in others):
             found.append(member)
             if len(found) == limit:
                 break
+    return found
+
+
+def sifted(walked: Cells, others: list[Cells], *, is_in: bool) -> list[bytes]:
+    """Return the members of `walked` that all `others` have. Without `is_in`, return those that none of them has."""
+    found: list[bytes] = []
+    for _, _, unit in walked.spans():
+        names = list(as_section(unit).view())
+        for other in others:
+            if other.only is None:
+                names = [name for name in names if (other.get(name) is not None) == is_in]
+            elif names:
+                PULSE.announce(len(names))
+                cells = as_section(other.only).open()
+                names = [name for name in names if (name in cells) == is_in]
+        found += names
     return found
 
 
