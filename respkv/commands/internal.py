@@ -11,6 +11,7 @@ from typing import Final
 from xxhash import xxh64_digest
 
 from respkv.commands.shared.elements import elements_of
+from respkv.commands.shared.gathering import check_several
 from respkv.commands.streams.reads import find_group_to_read
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.elements.cells import versions_in
@@ -22,6 +23,7 @@ from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.types.consumer_groups import Group
 from respkv.datatypes.types.entry_ids import NO_ID, format_id
 from respkv.engine.declare import internal
+from respkv.engine.plans.excerpts import SELECTIONS, excerpt_of, result_of
 from respkv.engine.plans.script import why_not_copied
 from respkv.engine.plans.transaction import TOO_LONG, has_changed
 from respkv.engine.spec import Command, KeyPositions, Where
@@ -51,12 +53,14 @@ from respkv.leader.internal_names import (
     BUSY_FUNCTION,
     COPY,
     DOCUMENT,
+    EXCERPT,
     EXECUTE,
     EXECUTE_BLINDLY,
     EXECUTE_READS,
     FETCH,
     FREED,
     IDENTITY,
+    IF_SMALL,
     INSIDE,
     ISOLATE,
     LAST,
@@ -73,6 +77,7 @@ from respkv.leader.internal_names import (
     RELEASE,
     REMOVE,
     RESERVE,
+    RESULT,
     SECTIONS,
     TAKE,
     UNREAD,
@@ -90,7 +95,7 @@ from respkv.resp.writer import NULL_2, OK, ONE, ZERO, array, bulk, bulks
 from respkv.search.cluster import documents
 from respkv.storage.section_rows import outline_of
 from respkv.transport import codec
-from respkv.versions.records import HASH, LIST, SET, STREAM, is_collection, is_well_formed
+from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, context_end, is_well_formed
 
 ALWAYS_FETCHED_BYTES_MAX: Final = 512
 """Sending so few packed elements costs less than opening them on two nodes."""
@@ -100,6 +105,7 @@ Watched = list[tuple[bytes, bytes, bool]]
 """For each key: its name, its version, and whether it existed."""
 _decode_transaction: Final = codec.decoder(tuple[Watched, list[list[bytes]]])
 _decode_watched: Final = codec.decoder(Watched)
+_decode_members: Final = codec.decoder(list[bytes])
 _decode_patches: Final = codec.decoder(list[Patch])
 
 
@@ -119,17 +125,49 @@ def _call(db: Keyspace, command: Command | None, words: list[bytes], keys: list[
 
 @internal(FETCH)
 def fetch(db: Keyspace, words: list[bytes]) -> bytes:
-    """Return the record of a key. With IDENTITY, a collection lacks its elements, unless they are packed and short."""
-    if words[2:] == [IDENTITY] and is_collection(db.visible(words[1])):
-        partition, record = db.locate(words[1])
-        packed = db.store.packed(partition, record)
-        if packed is None or len(packed) > ALWAYS_FETCHED_BYTES_MAX:
-            return bulk(db.collection(words[1]).identity())
+    """Return the record of a key. Further words can ask for less of a set or a sorted set (see `_part_of`)."""
+    if len(words) > 2 and db.kind(words[1]) in {SET, SORTED_SET}:
+        reply = _part_of(db, words[1], words[2], words[3:])
+        if reply:
+            return reply
     if db.fits_whole(words[1]):
         return bulk(db.whole(words[1]))
     if db.exists(words[1]):
         raise too_large("")
     return bulk(b"")
+
+
+def _part_of(db: Keyspace, key: bytes, form: bytes, arguments: list[bytes]) -> bytes:
+    """Return a part of a key and the number of all its members, or nothing if the whole record is to be sent.
+
+    IDENTITY asks for no members, IF_SMALL for none of a large key, and EXCERPT for the given ones. RESULT asks for what
+    the given command would store, and is repeated in place of the number.
+    """
+    if form == RESULT:
+        return bulks([_result(db, key, arguments), RESULT])
+    partition, record = db.locate(key)
+    if db.store.is_packed(partition, record) and len(record) - context_end(record) <= ALWAYS_FETCHED_BYTES_MAX:
+        return b""
+    collection = db.collection(key)
+    kind = collection.kind()
+    if kind not in {SET, SORTED_SET}:
+        return b""  # Opening the key has applied a flush.
+    cells = collection.parts[kind].cells
+    if form == IDENTITY or (form == IF_SMALL and cells.is_divided):
+        return bulks([collection.identity(), b"%d" % len(cells)])
+    if form == EXCERPT and len(arguments) == 1:
+        members = _decode_members(arguments[0])
+        check_several(db, [FETCH], [cells], looked_up=len(members))
+        return bulks([excerpt_of(collection, members), b"%d" % len(cells)])
+    return b""
+
+
+def _result(db: Keyspace, source: bytes, words: list[bytes]) -> bytes:
+    command = find_forwarded(words)
+    others = [] if command is None else [key for key in command.keys.of(words) if key != source]
+    if command is None or command.run is None or command.name not in SELECTIONS or len(others) != 1:
+        raise ClientError("this node does not know the command that was passed on to it")
+    return result_of(db, command.run, words, source=source, destination=others[0])
 
 
 @internal(DOCUMENT, flags="readonly")

@@ -17,7 +17,7 @@ class Reservations:
     """The reserved keys of a leader."""
 
     def __init__(self, turn: Turn) -> None:
-        self._turn = turn
+        self.turn = turn
         self.reserved: dict[bytes, dict[bytes, tuple[float, bytes | None]]] = {}
         """For each key and token: when the reservation ends, and the element being moved (None for the whole key).
         The oldest token is first."""
@@ -35,7 +35,7 @@ class Reservations:
 
     def reserve(self, key: bytes, token: bytes, *, seconds: float, moving: bytes | None = None) -> None:
         """Make other commands on a key wait until this token is released. Moves of other elements may still run."""
-        self.reserved.setdefault(key, {})[token] = self._turn.now + seconds, moving
+        self.reserved.setdefault(key, {})[token] = self.turn.now + seconds, moving
         self.is_followed = True
 
     def offer(self, keys: Iterable[bytes], token: bytes, *, seconds: float) -> None:

@@ -1,7 +1,7 @@
 """Clients that combine a small set with a sorted set of another leader while that is written, and the checks.
 
-The client's node then reads its own copy of the sorted set, or fetches it (see `engine.plans.own_copies`). Each round
-has new keys, and adds or removes each member of the small set once.
+The client's node then reads its own copy of the sorted set, or fetches a part of it (see `engine.plans.own_copies` and
+`engine.plans.excerpts`). Each round has new keys, and adds or removes each member of the small set once.
 
 Rule 1: If its quorums overlap, a command sees the additions and removals that were acknowledged before it was sent.
 Rule 2: It never sees a member whose addition was sent after its reply.
@@ -25,7 +25,7 @@ FILLED: Final = [b"m%d" % number for number in range(30)]
 REMOVED: Final = FILLED[:2]
 ADDED: Final = [b"new0", b"new1"]
 PROBED: Final = REMOVED + ADDED
-"""The members of the small set."""
+"""The members of the small set. In the sorted set, only they have the score 1."""
 ROUNDS: Final = 3
 READS: Final = 4
 """In each round."""
@@ -60,7 +60,7 @@ class Intersections(Programs):
         while (yield self.pause(ROUNDS)) is None and not self.is_over:
             number = next(self._numbers)
             played = _Round(large=b"Xlarge%d" % number, small=b"Xsmall%d" % number)
-            pairs = [word for name in FILLED for word in (b"1", name)]
+            pairs = [word for name in FILLED for word in (b"1" if name in PROBED else b"2", name)]
             played.fills = yield from self.call(0, [[b"ZADD", played.large, *pairs], [b"SADD", played.small, *PROBED]])
             if len(played.fills) == 2 and all(each.outcome is Outcome.DONE for each in played.fills):
                 self._rounds.append(played)
@@ -75,9 +75,12 @@ class Intersections(Programs):
     def _read(self, played: _Round) -> Program:
         for _ in range(READS):
             yield self.rng.choice((0.0, 0.0, 0.02, 0.2))
-            name = self.rng.choice((b"ZINTER", b"ZDIFF", b"ZINTERSTORE"))
-            destination = [played.small + b"out"] if name == b"ZINTERSTORE" else []
-            words = [name, *destination, b"2", played.small, played.large]
+            name = self.rng.choice((b"ZINTER", b"ZDIFF", b"ZINTERSTORE", b"ZRANGESTORE"))
+            destination = [played.small + b"out"] if name.endswith(b"STORE") else []
+            arguments = (
+                [played.large, b"1", b"1", b"BYSCORE"] if name == b"ZRANGESTORE" else [b"2", played.small, played.large]
+            )
+            words = [name, *destination, *arguments]
             played.reads += yield from self.call(0, [words], region=played.fills[0].region)
 
     def check(self) -> Iterator[str]:

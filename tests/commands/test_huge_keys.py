@@ -105,7 +105,7 @@ SDIFF S other | ZRANGESTORE other Z 0 -1 | ZINTERSTORE other 2 Z S
 """
 USUAL_ACROSS = """
 SADD some e100 a | SINTER some S | SDIFFSTORE other some S | ZINTER 2 Z some | ZDIFF 2 some Z | ZRANGESTORE other Z 0 9
-GEOSEARCHSTORE other G FROMMEMBER e900 BYRADIUS 3 km
+GEOSEARCHSTORE other G FROMMEMBER e900 BYRADIUS 3 km | GEORADIUSBYMEMBER G e900 3 km STORE other
 """
 WITHOUT_ELEMENTS = {"BF.RESERVE", "OBJECT|FREQ", "RESTORE", "WATCH"}
 """Commands that the tables above lack, because they read no element of an existing key."""

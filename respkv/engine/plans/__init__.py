@@ -3,6 +3,7 @@
 `quorum_read`      runs it on the records that a read quorum returns.
 `cross_partition`  runs it on copies of keys of several partitions, and writes back what it has changed.
 `own_copies`       lets it read this node's copies of such keys, if they are as new as those of the leaders.
+`excerpts`         fetches only the members that it needs of a large key, if this node has no such copy.
 `cross_slot`       divides or refuses it if it has keys of several slots in a database with shards.
 `blocking`         repeats it until a key holds something.
 `probes`           finds in one round which of its keys are empty.

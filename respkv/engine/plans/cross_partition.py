@@ -2,7 +2,7 @@
 
 `exclusively` runs commands that were given the same key one after the other.
 `run_across` fetches the keys from their leaders, runs the command here on the copies, and writes what it has changed.
-It suits commands that read whole values. Sets that it only reads need not travel (see `own_copies`).
+It suits commands that read whole values. Sets that it only reads need not travel (see `own_copies` and `excerpts`).
 `move_across` moves a single element.
 
 Rule 1: A command that writes reserves its first key, which is the source of RENAME and LMOVE. No other command changes
@@ -21,10 +21,19 @@ from typing import TYPE_CHECKING, Any, Final
 from respkv.coordinator.refusals import in_part, may_have_effect, promises_all_or_none
 from respkv.coordinator.rpc import TIMED_OUT
 from respkv.databases import prefix_of
-from respkv.datatypes.collection import Collection, open_record
-from respkv.engine.plans.own_copies import are_confirmed, find_copies, held_here, later_identities, only_read
-from respkv.engine.plans.scratch import Scratch, check_words
+from respkv.datatypes.collection import Collection
+from respkv.engine.plans.excerpts import Fetched, fetch_needed, store_result
+from respkv.engine.plans.own_copies import (
+    are_confirmed,
+    destination_of,
+    find_copies,
+    first_forms,
+    later_identities,
+    only_read,
+)
+from respkv.engine.plans.scratch import Scratch, check_words, shared_scratch
 from respkv.errors import ClientError, Outcome, QuorumTimeoutError, error_from
+from respkv.keyspace.keyspace import Run
 from respkv.keyspace.limits import IN_PARTS, TOO_LARGE, too_large
 from respkv.leader.internal_names import FETCH, IDENTITY, INSIDE, MOVE, NOTHING, PUT, RELEASE, REMOVE, RESERVE, TAKE
 from respkv.resp.budget import Budget
@@ -46,116 +55,139 @@ UNCOUNTED_KEYS_MAX: Final = 2
 
 def run_across(request: Request, command: Command) -> Steps:
     """Run a command on copies of its keys."""
-    records: dict[bytes, bytes] = {}
+    fetched, keys = Fetched(), command.keys.of(request.words)
+    sources = list(dict.fromkeys(only_read(command, keys)))
+    forms = first_forms(request.context, command, sources)
+    fetching = {key: _fetching(command, key, forms.get(key, [])) for key in keys}
     if not command.is_write:
-        reply, _ = yield from _run_on_copies(request, command, records)
+        yield from _run_fetches(request, command, fetched, fetching)
+        reply, _ = yield from _run_on_copies(request, command, fetched, keys=keys, sources=sources)
         return reply
-    keys = command.keys.of(request.words)
     if not keys:
         # The number of keys is wrong.
         check_words(request, command)
     first, token = keys[0], new_token(request)
     try:
-        fetching = _fetching(command, keys, compared=held_here(request.context, only_read(command, keys)))
-        fetching[first] = [*reserving(request, first, token), FETCH, first]
-        yield from _fetch(request, records, fetching, command=command)
+        fetching[first] = [*reserving(request, first, token), FETCH, first, *forms.get(first, [])]
+        yield from _run_fetches(request, command, fetched, fetching)
         while True:
-            reply, scratch = yield from _run_on_copies(request, command, records)
+            reply, scratch = yield from _run_on_copies(request, command, fetched, keys=keys, sources=sources)
             _check_room(request, command, scratch)
-            created = yield from _write_back(scratch, records)
+            created = yield from _write_back(scratch, fetched.records)
             if created is None:
                 request.context.notifications.publish(scratch.db.events)
                 return reply
-            del records[created]
+            yield from _fetch(request, command, fetched, {created: []})
     finally:
         release(request, first, token)
 
 
 def _run_on_copies(
-    request: Request, command: Command, records: dict[bytes, bytes]
+    request: Request, command: Command, fetched: Fetched, *, keys: list[bytes], sources: list[bytes]
 ) -> Generator[Step, Any, tuple[bytes, Scratch]]:
-    """Fetch the keys that `records` lacks, and run the command.
+    """Run a command after the first FETCH of its keys, and fetch what it still lacks. It only reads the `sources`.
 
     SORT names further keys only while it runs, so then it is run again.
     """
-    assert command.run is not None
-    keys = command.keys.of(request.words)
-    sources = list(dict.fromkeys(only_read(command, keys)))
-    wanted, compared = keys, held_here(request.context, sources)
     while True:
-        fetching = _fetching(command, [key for key in wanted if key not in records], compared=compared)
-        yield from _fetch(request, records, fetching, command=command)
-        copies, wanted = yield from find_copies(request.context, records, sources)
-        if wanted:
-            for key in wanted:
-                del records[key]
-            compared = set()
-            continue
-        later = later_identities(copies, records)
-        scratch = _scratch_with(request, records, sources=sources, own=copies)
-        missing: set[bytes] = set()
-        scratch.db.begin(None, resp=request.resp, missing=missing)
-        try:
-            reply = scratch.db.call(command.run, request.words, keys)
-        except ClientError:
-            if missing <= records.keys():
-                raise
-        else:
-            if missing <= records.keys():
-                scratch.db.end()
-                if not later or (yield from _confirm(request, command, later)):
-                    return reply, scratch
-                for key in later:
-                    del records[key]
-                wanted, compared = list(later), set()
+        copies, wanted = yield from find_copies(request.context, fetched.records, sources)
+        if not wanted:
+            later = later_identities(copies, fetched.records)
+            reply, scratch, missing = _run_once(request, command, fetched, keys=keys, sources=sources, own=copies)
+            if missing:
+                yield from _fetch(request, command, fetched, {key: [] for key in missing})
                 continue
-        # The order of a set differs between processes, and a simulation must not.
-        wanted = sorted(missing)
+            if not later or (yield from _confirm(request, command, later)):
+                return reply, scratch
+            wanted = list(later)
+        fetch = partial(_fetch, request, command, fetched)
+        yield from fetch_needed(request, command, fetched, wanted=wanted, sources=sources, fetch=fetch)
+
+
+def _run_once(
+    request: Request,
+    command: Command,
+    fetched: Fetched,
+    *,
+    keys: list[bytes],
+    sources: list[bytes],
+    own: dict[bytes, Collection],
+) -> tuple[bytes, Scratch, list[bytes]]:
+    """Return the reply, the keyspace, and further keys that the command has used. If there are any, it must run again.
+
+    The `sources` are only read, so they are not merged into the keyspace.
+    """
+    assert command.run is not None
+    records, borrowed = fetched.records, dict(own)
+    for key in sources:
+        if key not in own and is_collection(records[key]):
+            borrowed[key] = fetched.open(key)
+    others = {key: b"" if key in borrowed else record for key, record in records.items()}
+    is_limited = _is_too_large_to_fetch(request, borrowed, own=own, keys_count=len(records))
+    if sources and not command.is_write and not is_limited:
+        scratch = shared_scratch(request)
+        return scratch.read_borrowed(request, command, others, borrowed), scratch, []
+    scratch = Scratch(request, others)
+    for key, collection in borrowed.items():
+        scratch.db.borrow(key, collection)
+    if is_limited:
+        scratch.db.limit_copies()
+    run: Run = command.run
+    if fetched.result is not None:
+        run = partial(store_result, destination_of(command, keys), fetched.result)
+    missing: set[bytes] = set()
+    scratch.db.begin(None, resp=request.resp, missing=missing)
+    try:
+        reply = scratch.db.call(run, request.words, keys)
+    except ClientError:
+        if missing <= records.keys():
+            raise
+    else:
+        if missing <= records.keys():
+            scratch.db.end()
+            return reply, scratch, []
+    # The order of a set differs between processes, and a simulation must not.
+    return b"", scratch, sorted(missing.difference(records))
 
 
 def _confirm(request: Request, command: Command, identities: dict[bytes, bytes]) -> Generator[Step, Any, bool]:
     """Wait until the writes of some own copies have their quorum. Returns False if a leader lacks any of them."""
-    records: dict[bytes, bytes] = {}
-    fetching = _fetching(command, list(identities), compared=set(identities))
-    yield from _fetch(request, records, fetching, command=command)
-    return are_confirmed(identities, records)
+    fetched = Fetched()
+    yield from _fetch(request, command, fetched, {key: [IDENTITY] for key in identities})
+    return are_confirmed(identities, fetched.records)
 
 
-def _scratch_with(
-    request: Request, records: dict[bytes, bytes], *, sources: list[bytes], own: dict[bytes, Collection]
-) -> Scratch:
-    """Return a keyspace with all records. The `sources` are only read, so they are not merged into it.
-
-    If the `own` copies would have been too large to fetch, the command has the same limits as on one leader.
-    """
-    borrowed = dict(own)
-    for key in sources:
-        if key not in own and is_collection(records[key]):
-            borrowed[key] = open_record(records[key], is_divisible=False)
-    scratch = Scratch(request, {key: b"" if key in borrowed else record for key, record in records.items()})
-    for key, collection in borrowed.items():
-        scratch.db.borrow(key, collection)
+def _is_too_large_to_fetch(
+    request: Request, borrowed: dict[bytes, Collection], *, own: dict[bytes, Collection], keys_count: int
+) -> bool:
+    """Return whether the `own` copies could not have been fetched. The command then has the limits of a leader."""
     leading = request.context.executor.keyspace
-    size = sum([collection.packed_bytes() for collection in borrowed.values()])
-    is_over_budget = len(records) > UNCOUNTED_KEYS_MAX and size > leading.limits.budget_bytes()
-    if own and (is_over_budget or not all(map(leading.fits_whole, own))):
-        scratch.db.limit_copies()
-    return scratch
+    if not all(map(leading.fits_whole, own)):
+        return True
+    if not own or keys_count <= UNCOUNTED_KEYS_MAX:
+        return False
+    return sum([collection.packed_bytes() for collection in borrowed.values()]) > leading.limits.budget_bytes()
 
 
-def _fetching(command: Command, keys: list[bytes], *, compared: set[bytes]) -> dict[bytes, list[bytes]]:
-    """Return the words that fetch each key, or only its identity if it is `compared` with this node's copy.
-
-    A command that writes has reserved a key, and does not wait for reservations.
-    """
-    fetching = {key: [FETCH, key, IDENTITY] if key in compared else [FETCH, key] for key in keys}
-    return {key: [INSIDE, key, *words] for key, words in fetching.items()} if command.is_write else fetching
+def _fetching(command: Command, key: bytes, form: list[bytes]) -> list[bytes]:
+    """Return the words that fetch a key. A command that writes has reserved one, and does not wait for reservations."""
+    return [INSIDE, key, FETCH, key, *form] if command.is_write else [FETCH, key, *form]
 
 
 def _fetch(
-    request: Request, records: dict[bytes, bytes], commands: dict[bytes, list[bytes]], *, command: Command
+    request: Request, command: Command, fetched: Fetched, forms: dict[bytes, list[bytes]]
 ) -> Generator[Step, Any, None]:
-    """Run the internal command for each key of `command`, and add the record in its reply to `records`."""
+    """Fetch some keys, each with its further words for FETCH, in place of what was fetched of them before."""
+    for key in forms:
+        fetched.forget(key)
+    yield from _run_fetches(request, command, fetched, {key: _fetching(command, key, forms[key]) for key in forms})
+
+
+def _run_fetches(
+    request: Request, command: Command, fetched: Fetched, commands: dict[bytes, list[bytes]]
+) -> Generator[Step, Any, None]:
+    """Run the internal command for each key of `command`, and add its reply to `fetched`."""
+    records = fetched.records
     budget = None
     if commands and len(records) + len(commands) > UNCOUNTED_KEYS_MAX:
         budget = request.context.limits.budget()
@@ -167,7 +199,7 @@ def _fetch(
             raise _too_large_to_copy(command, [*records, *commands]) from None
         raise
     for key, reply in zip(commands, replies, strict=True):
-        (records[key],) = blobs_in(reply)
+        fetched.take(key, reply)
 
 
 def _too_large_to_copy(command: Command, keys: list[bytes]) -> ClientError:

@@ -15,13 +15,14 @@ an identity that includes them, because that reply waits for their quorum.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Generator, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements.causal_context import context_of
+from respkv.engine.plans.excerpts import READING_PARTS, SELECTIONS
+from respkv.leader.internal_names import IDENTITY, IF_SMALL
 from respkv.transport.steps import Result, Step
 from respkv.versions.records import FLOOR_AT, INTERVALS_COUNT_AT, is_collection, is_identity
 
@@ -36,44 +37,59 @@ KEYS_MAX: Final = 32
 
 def only_read(command: Command, keys: list[bytes]) -> list[bytes]:
     """Return the keys of a command on sets or sorted sets that it never changes."""
-    if command.group not in _GROUPS:
+    if command.group not in _GROUPS or not keys:
         return []
     if not command.is_write:
         return keys
-    return [key for key in keys if key != keys[0]] if command.name.endswith("STORE") else []
+    if command.name.endswith("STORE") or command.name in SELECTIONS:
+        destination = destination_of(command, keys)
+        return [key for key in keys if key != destination]
+    return []
 
 
-def held_here(context: Context, keys: list[bytes]) -> set[bytes]:
-    """Return the keys to compare: those of which this node is a replica."""
-    if len(keys) > KEYS_MAX:
-        return set()
+def destination_of(command: Command, keys: list[bytes]) -> bytes:
+    """Return the key in which a command stores its result. GEORADIUS names it last."""
+    return keys[0] if command.name.endswith("STORE") else keys[-1]
+
+
+def first_forms(context: Context, command: Command, sources: list[bytes]) -> dict[bytes, list[bytes]]:
+    """Return the further words for the first FETCH of each source that may not have to be fetched whole."""
     holds = context.coordinator.table.holds
-    return {key for key in keys if holds[context.store.partition(key)]}
+    forms: dict[bytes, list[bytes]] = {}
+    for key in sources:
+        if len(sources) <= KEYS_MAX and holds[context.store.partition(key)]:
+            forms[key] = [IDENTITY]
+        elif command.name in READING_PARTS:
+            forms[key] = [IF_SMALL]
+    return forms
 
 
 def find_copies(
-    context: Context, records: Mapping[bytes, bytes], sources: list[bytes]
+    context: Context, records: dict[bytes, bytes], sources: list[bytes]
 ) -> Generator[Step, Any, tuple[dict[bytes, Collection], list[bytes]]]:
-    """Return the own copies for those `sources` whose records are identities, and the keys to fetch whole instead."""
-    compared = [key for key in sources if is_identity(records[key])]
-    if not compared:
+    """Return the own copies for those `sources` whose records are identities, and the keys to fetch instead."""
+    identified = [key for key in sources if is_identity(records[key])]
+    if not identified:
         return {}, []
-    store, load_queue = context.store, context.coordinator.load_queue
-    # The queue also has the deltas that wait for these keys, and limits the sections that one turn reads.
-    loaded: Result[None] = Result(timeout_s=context.coordinator.request_timeout_s)
-    has_room = load_queue.has_room_for(compared)
-    if has_room:
-        load_queue.when_loaded(compared, partial(loaded.set, None))
-    is_loaded = has_room and (yield loaded)
+    store, load_queue, holds = context.store, context.coordinator.load_queue, context.coordinator.table.holds
     partitions = {key: store.partition(key) for key in sources}
-    sharing = Counter(partitions.values())
+    compared = [key for key in identified if len(sources) <= KEYS_MAX and holds[partitions[key]]]
+    # The queue also has the deltas that wait for these keys, and limits the sections that one turn reads.
+    is_loaded = load_queue.is_unneeded()
+    if not is_loaded and load_queue.has_room_for(compared):
+        loaded: Result[None] = Result(timeout_s=context.coordinator.request_timeout_s)
+        load_queue.when_loaded(compared, partial(loaded.set, None))
+        is_loaded = yield loaded
     copies: dict[bytes, Collection] = {}
     for key in compared:
-        if is_loaded and is_collection(store.held(partitions[key], key)):
-            copy = store.open(partitions[key], key)
-            if copy.identity() == records[key] or (sharing[partitions[key]] == 1 and is_later(copy, records[key])):
+        partition = partitions[key]
+        if is_loaded and is_collection(store.held(partition, key)):
+            copy = store.open(partition, key)
+            if copy.identity() == records[key] or (
+                list(partitions.values()).count(partition) == 1 and is_later(copy, records[key])
+            ):
                 copies[key] = copy
-    stale = {partitions[key] for key in compared if key not in copies}
+    stale = {partitions[key] for key in identified if key not in copies}
     return copies, [key for key in sources if partitions[key] in stale]
 
 

@@ -8,6 +8,7 @@ from functools import cache
 
 from respkv import formats
 from respkv.databases import is_linearizable
+from respkv.datatypes.collection import Collection as Opened
 from respkv.engine.context import Context, Request
 from respkv.engine.spec import Command
 from respkv.keyspace.endings import Endings
@@ -66,6 +67,18 @@ class Scratch:
         finally:
             self._store.hold({})
 
+    def read_borrowed(
+        self, request: Request, command: Command, records: dict[bytes, bytes], borrowed: dict[bytes, Opened]
+    ) -> bytes:
+        """Like `read`, but with open collections in place of some records."""
+        for key, collection in borrowed.items():
+            records[key] = collection.identity()
+            self._store.elements.borrow(key, collection)
+        try:
+            return self.read(request, command, records)
+        finally:
+            self._store.elements.return_borrowed()
+
 
 def rules_for_copies(context: Context, keys: Collection[bytes]) -> Rules:
     """Return the rules that the leader of some keys has now. They do not change, so a thread may use them."""
@@ -86,11 +99,16 @@ def _host_for_copies(context: Context, keys: Collection[bytes], turn: Turn) -> C
     return CommandHost(place_in=place_in, reservations=Reservations(turn))
 
 
-def read_records(request: Request, command: Command, records: dict[bytes, bytes]) -> bytes:
-    """Run a command that changes nothing on records that replicas have returned. All such commands share a keyspace."""
+def shared_scratch(request: Request) -> Scratch:
+    """Return the keyspace that commands share if they change nothing. Building one costs more than most of them."""
     context = request.context
     scratch: Scratch = context.cached("records", context.coordinator.table, lambda: Scratch(request, {}))
-    return scratch.read(request, command, records)
+    return scratch
+
+
+def read_records(request: Request, command: Command, records: dict[bytes, bytes]) -> bytes:
+    """Run a command that changes nothing on records that replicas have returned."""
+    return shared_scratch(request).read(request, command, records)
 
 
 def check_words(request: Request, command: Command) -> None:

@@ -1,0 +1,167 @@
+"""Fetches only what a command needs of a large set or sorted set, if the client's node has no current copy of it.
+
+An intersection walks its smallest key, and a difference its first one. Of the other keys they need only an *excerpt*:
+the members that the walked key has too. A command that stores a range or an area needs only its *result*, which the
+leader of the source computes. Both are forms of FETCH, so they wait for reservations and for the version check. A
+leader of an earlier release sends the whole record instead, and so may any leader.
+
+Rule 1: An excerpt is right only for the members that were asked for. So the command reads the walked key from a
+record, never from an own copy. If that record is fetched again and has gained members, all keys are fetched whole.
+Rule 2: An excerpt has the type and the length of the whole key. They decide about WRONGTYPE, and about the order in
+which scores are added.
+Rule 3: The sources of one partition are fetched in the same round, so that they show the same moment.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from respkv.datatypes.collection import Collection, open_record
+from respkv.datatypes.elements.cells import NO_VERSION
+from respkv.keyspace import copying
+from respkv.keyspace.keyspace import Keyspace, Run
+from respkv.leader.host import reservations_in
+from respkv.leader.internal_names import EXCERPT, RESULT
+from respkv.resp.replies import blobs_in
+from respkv.resp.writer import ZERO, integer
+from respkv.transport.steps import Step
+from respkv.versions.records import SET, SORTED_SET, is_collection, is_identity, kind_of
+
+if TYPE_CHECKING:
+    from respkv.engine.context import Request
+    from respkv.engine.spec import Command
+
+INTERSECTIONS: Final = frozenset(("SINTER", "SINTERCARD", "SINTERSTORE", "ZINTER", "ZINTERCARD", "ZINTERSTORE"))
+DIFFERENCES: Final = frozenset(("SDIFF", "SDIFFSTORE", "ZDIFF", "ZDIFFSTORE"))
+SELECTIONS: Final = frozenset(("ZRANGESTORE", "GEOSEARCHSTORE", "GEORADIUS", "GEORADIUSBYMEMBER"))
+"""The commands that store some members of a single source."""
+READING_PARTS: Final = INTERSECTIONS | DIFFERENCES | SELECTIONS
+LENGTH_RATIO_MIN: Final = 4
+"""A key is fetched whole unless it has more than this many times the members of the walked key."""
+ASKED_BYTES_MAX: Final = 16 << 20
+"""The most bytes of members that one command sends to all leaders together."""
+Fetch = Callable[[dict[bytes, list[bytes]]], Generator[Step, Any, None]]
+"""Sends FETCH for some keys, each with these further words, and gives the replies to `Fetched.take`."""
+
+
+class Fetched:
+    """What the leaders have sent for the keys of one command."""
+
+    __slots__ = ("lengths", "records", "result")
+
+    def __init__(self) -> None:
+        self.records: dict[bytes, bytes] = {}
+        """For each key its record, its identity, or an excerpt."""
+        self.lengths: dict[bytes, int] = {}
+        """For each identity and excerpt: how many members the whole key has."""
+        self.result: bytes | None = None
+        """The record to store, if the leader of the source has run the command. It is empty if nothing was found."""
+
+    def take(self, key: bytes, reply: bytes) -> None:
+        """Add the reply to a FETCH."""
+        blobs = blobs_in(reply)
+        self.records[key] = blobs[0]
+        if len(blobs) > 1 and blobs[1] == RESULT:
+            self.records[key], self.result = b"", blobs[0]
+        elif len(blobs) > 1:
+            self.lengths[key] = int(blobs[1])
+
+    def forget(self, key: bytes) -> None:
+        self.records.pop(key, None)
+        self.lengths.pop(key, None)
+
+    def open(self, key: bytes) -> Collection:
+        """Return a whole collection or an excerpt, only for reading."""
+        record = self.records[key]
+        collection = open_record(record, is_divisible=False)
+        if key in self.lengths:
+            collection.parts[kind_of(record)].cells.count = self.lengths[key]  # See rule 2.
+        return collection
+
+    def members(self, key: bytes) -> list[bytes]:
+        record = self.records[key]
+        if not is_collection(record) or kind_of(record) not in {SET, SORTED_SET}:
+            return []
+        return list(open_record(record, is_divisible=False).parts[kind_of(record)].cells)
+
+    def length(self, key: bytes) -> int:
+        return self.lengths[key] if key in self.lengths else len(self.members(key))
+
+
+# --- on the client's node
+
+
+def fetch_needed(
+    request: Request, command: Command, fetched: Fetched, *, wanted: list[bytes], sources: list[bytes], fetch: Fetch
+) -> Generator[Step, Any, None]:
+    """Replace the identities of the `wanted` keys by what the command needs of them.
+
+    `sources` are the keys that it only reads. `wanted` has all sources of its partitions.
+    """
+    if command.name not in INTERSECTIONS and command.name not in DIFFERENCES:
+        yield from fetch({key: [RESULT, *request.words] if command.name in SELECTIONS else [] for key in wanted})
+        return
+    operands = command.keys.of(request.words)[1 if command.is_write else 0 :]
+    walked = operands[0] if command.name in DIFFERENCES else min(operands, key=fetched.length)
+    whole_max = LENGTH_RATIO_MIN * fetched.length(walked)
+    large = [key for key in sources if fetched.lengths.get(key, 0) > whole_max]
+    if not set(large).isdisjoint(wanted):
+        if is_identity(fetched.records[walked]):
+            yield from fetch({walked: []})
+        partition = request.context.store.partition
+        is_alone = all(key == walked or partition(key) != partition(walked) for key in sources)
+        wanted = [key for key in sources if key != walked or not is_alone]
+        members = fetched.members(walked)
+        asked = msgspec.msgpack.encode(members)
+        if len(asked) * len(large) <= ASKED_BYTES_MAX:
+            yield from fetch({key: [EXCERPT, asked] if key in large else [] for key in wanted})
+            if is_alone or set(members).issuperset(fetched.members(walked)):
+                return
+    yield from fetch({key: [] for key in wanted})
+
+
+def store_result(destination: bytes, result: bytes, db: Keyspace, _: list[bytes]) -> bytes:
+    """Stand in for the function of a command whose `Fetched.result` is known."""
+    if not result:
+        db.delete(destination)
+        return ZERO
+    value = open_record(result)
+    copying.put(db, destination, value)
+    return integer(value.count())
+
+
+# --- on the leader
+
+
+def excerpt_of(collection: Collection, members: list[bytes]) -> bytes:
+    """Return a record with only these members of a set or a sorted set. They have no versions, so never merge it."""
+    kind = collection.kind()
+    part = collection.parts[kind]
+    cells = {member: NO_VERSION + value for member in members if (value := part.get(member)) is not None}
+    return collection.identity() + msgspec.msgpack.encode(({kind: cells}, []))
+
+
+def result_of(db: Keyspace, run: Run, words: list[bytes], *, source: bytes, destination: bytes) -> bytes:
+    """Return the record that a command would store, or nothing if it finds no member. It changes no key of `db`."""
+    scratch = db.for_copies(
+        clock=db.clock,
+        turn=reservations_in(db).turn,
+        rng=db.rng,
+        statistics=db.statistics,
+        rules=db.rules,
+        features=db.features,
+        host=db.host,
+        sample=None,
+        no_touch=True,
+    )
+    scratch.borrow(source, db.collection(source))
+    if not db.fits_whole(source):
+        scratch.limit_copies()
+    scratch.begin(None, resp=2)
+    run(scratch, words)
+    scratch.end()
+    scratch.take()
+    return scratch.whole(destination) if scratch.exists(destination) else b""
