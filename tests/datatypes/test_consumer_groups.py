@@ -12,7 +12,7 @@ from respkv.datatypes.collection import merge, open_record
 from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.cells import versions_in
 from respkv.datatypes.types import consumer_groups
-from respkv.datatypes.types.consumer_groups import Group
+from respkv.datatypes.types.consumer_groups import Group, Pending
 from respkv.datatypes.types.entry_ids import NO_ID, new_id, pack_id
 from respkv.datatypes.types.streams import GROUP, Stream
 from respkv.datatypes.validity import is_well_formed
@@ -249,3 +249,34 @@ def test_a_late_entry_is_delivered_although_a_leader_without_it_has_removed_its_
     regions.receive_all()
     regions.read(0)
     assert regions.delivered == dict.fromkeys(regions.added, 1)
+
+
+def test_counts_by_consumer_follow_changes_merges_and_undos(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sections, "CELLS_MAX", 4)
+    rng, copies = random.Random(1), [open_record(b""), open_record(b"")]
+
+    def check(stream: object) -> None:
+        assert isinstance(stream, Stream)
+        for group in (Group(stream, b"g"), Group(stream, b"h")):
+            assert group.pending_counts() == dict(Counter(each.consumer for each in group.pending()))
+
+    for stamp in range(1, 120):
+        place = rng.randrange(2)
+        copy, savepoint = copies[place], copies[place].savepoint()
+        stream = copy.part(STREAM, pack_stamp(stamp) + b"actor--%d" % place)
+        assert isinstance(stream, Stream)
+        group = Group(stream, rng.choice([b"g", b"h"]))
+        if rng.random() < 0.2:
+            group.remove_consumer(b"a")
+            assert not list(group.pending_of(b"a"))
+        for number in rng.sample(range(1, 30), 4):
+            group.put_pending(Pending(pack_id(number, 0), rng.choice([b"a", b"a", b"aa", b""]), 1, 1))
+        check(stream)
+        if rng.random() < 0.2:
+            copy.go_back(savepoint)
+        elif rng.random() < 0.5:
+            for delta in copy.take_deltas():
+                copies[1 - place].merge_record(delta)
+        for each in copies:
+            for part in each.parts.values():
+                check(part)

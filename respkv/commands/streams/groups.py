@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -238,13 +237,13 @@ def _describe(pending: Pending, now_ms: int) -> bytes:
 
 
 def _summary(db: Keyspace, group: Group) -> bytes:
-    pending = list(group.pending())
-    if not pending:
+    start, stop = group.pending_ranks()
+    if start == stop:
         return array([ZERO, db.nil, db.nil, null_array(db.resp)])
-    counts = Counter(each.consumer for each in pending)
+    counts = group.pending_counts()
     consumers = [array([bulk(name), bulk(b"%d" % counts[name])]) for name in sorted(counts)]
-    ends = [bulk(format_id(pending[place].entry_id)) for place in (0, -1)]
-    return array([integer(len(pending)), *ends, array(consumers)])
+    ends = [bulk(format_id(group.stream.id_at(rank))) for rank in (start, stop - 1)]
+    return array([integer(stop - start), *ends, array(consumers)])
 
 
 def _parse_idle(word: bytes, command: str) -> int:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from itertools import islice
 
 from respkv.commands.streams.basic import check_entries, check_pending, encode_entries, existing_stream
@@ -122,11 +121,11 @@ def consumers(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a list of the consumers in a consumer group."""
     group = group_of(existing_stream(db, words[2]), words)
     check_pending(db, words, group)
-    counts = Counter(pending.consumer for pending in group.pending())
+    counts = group.pending_counts()
     described = [
         {
             "name": consumer.name,
-            "pending": counts[consumer.name],
+            "pending": counts.get(consumer.name, 0),
             "idle": max(db.now_ms - consumer.seen_ms, 0),
             "inactive": UNKNOWN if consumer.active_ms == UNKNOWN else db.now_ms - consumer.active_ms,
         }

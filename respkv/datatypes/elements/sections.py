@@ -70,7 +70,7 @@ _decode: Final = msgspec.msgpack.Decoder(dict[bytes, bytes | list[list[bytes]]])
 class Section(Unit):
     """A range of a collection's cells. It is open (decoded in `cells`), packed in memory, or only on disk."""
 
-    __slots__ = ("cells", "changes_count", "names", "packed", "packed_uses_count")
+    __slots__ = ("cells", "changes_count", "names", "packed", "packed_uses_count", "tally")
 
     def __init__(
         self, cells: dict[bytes, Cell] | None = None, *, packed: bytes = b"", count: int = 0, row: int = 0
@@ -85,6 +85,8 @@ class Section(Unit):
         """The sorted names, cached by `order`. Only ordered types need them."""
         self.packed_uses_count = 0
         self.changes_count = 0
+        self.tally: dict[bytes, int] | None = None
+        """Counts that a type has derived from the open cells. They are dropped when these change or are packed."""
 
     def open(self) -> dict[bytes, Cell]:
         """Return the cells for reading. They are decoded if necessary, and stay open."""
@@ -106,6 +108,7 @@ class Section(Unit):
 
     def change(self, name: bytes, *, old: Cell | None, cell: Cell | None) -> None:
         """Replace the cell `old` from `get` with `cell`. None means absent. The caller must call `Directory.grow`."""
+        self.tally = None
         if self.digest:
             self._update_summary(name, old=old, cell=cell)
         if self.cells is None:
@@ -169,16 +172,16 @@ class Section(Unit):
         return (self.packed or self.read()) if self.cells is None else _encode(self.cells)
 
     def unpack(self, packed: bytes) -> None:
-        self.cells, self.packed = None, packed
+        self.cells, self.packed, self.tally = None, packed, None
 
     def close(self) -> None:
         if self.cells is not None:
             self.packed = self.pack()
-            self.cells, self.names, self.packed_uses_count = None, NO_PLACES, 0
+            self.cells, self.names, self.packed_uses_count, self.tally = None, NO_PLACES, 0, None
             self.recount()
 
     def leave(self) -> None:
-        self.cells, self.packed, self.names, self.packed_uses_count = None, b"", NO_PLACES, 0
+        self.cells, self.packed, self.names, self.packed_uses_count, self.tally = None, b"", NO_PLACES, 0, None
 
     def order(self) -> list[bytes]:
         cells = self.open()
@@ -383,7 +386,7 @@ class Cells(Directory):
 
     def _end_removals(self, section: Section, size: int) -> None:
         """Update the counts after cells of `size` bytes were deleted directly from the owned section's dictionary."""
-        section.names, section.digest = NO_PLACES, 0
+        section.names, section.digest, section.tally = NO_PLACES, 0, None
         self.grow(section, len(section.open()) - section.count, -size)
         if self.only is None:
             self._shrink(is_empty=not section.count)

@@ -31,8 +31,10 @@ from typing import Final, NamedTuple
 
 from respkv.datatypes.elements.causal_context import CausalContext, unpack_context
 from respkv.datatypes.elements.cells import entries_of, versions_in
+from respkv.datatypes.elements.sections import Section, as_section
 from respkv.datatypes.types.entry_ids import FIRST_ID, ID_BYTES, LAST_ID, NO_ID
 from respkv.datatypes.types.streams import GROUP, LATE, SEEN_AT, STATE, Stream
+from respkv.pulse import PULSE
 from respkv.versions.records import ACTOR_AT, INTERVAL_BYTES, VERSION_BYTES
 
 CONSUMER: Final = b"c"
@@ -51,6 +53,10 @@ DELIVERIES_MAX: Final = 2**63 - 1
 _LENGTH: Final = struct.Struct(">I")
 _POSITION: Final = struct.Struct(">16sq")
 _TIMES: Final = struct.Struct(">qq")
+_CONSUMER_AT: Final = 16
+"""Where the name of the consumer begins in the value of a pending entry."""
+_TALLIED_CONSUMERS_MAX: Final = 32
+"""A section keeps the counts of at most this many consumers, because their memory is not accounted for."""
 
 
 class Position:
@@ -345,9 +351,9 @@ class Group:
 
     def remove_consumer(self, name: bytes) -> int:
         """Remove a consumer and its pending entries. Returns how many there were."""
-        pending = [cell_name for cell_name, value in self._cells(PENDING) if value[_TIMES.size :] == name]
-        for cell_name in pending:
-            self.stream.remove(cell_name)
+        pending = [each.entry_id for each in self.pending_of(name)] if name in self.pending_counts() else []
+        for entry_id in pending:
+            self.acknowledge(entry_id)
         self.stream.remove(self._name(CONSUMER, name))
         return len(pending)
 
@@ -377,6 +383,32 @@ class Group:
     def pending_count(self) -> int:
         start, stop = self.pending_ranks()
         return stop - start
+
+    def pending_counts(self) -> dict[bytes, int]:
+        """Return the number of pending entries of each consumer that has any."""
+        start, stop = self.pending_ranks()
+        counts: dict[bytes, int] = {}
+        for before, unit in self.stream.cells.units_in_ranks(start, stop) if start < stop else []:
+            tally = self._tally(as_section(unit), start=max(start - before, 0), stop=stop - before)
+            for consumer, count in tally.items():
+                counts[consumer] = counts.get(consumer, 0) + count
+        return counts
+
+    def _tally(self, section: Section, *, start: int, stop: int) -> dict[bytes, int]:
+        """Count a range of a section's cells by consumer. The result for a whole section is kept until it changes."""
+        PULSE.step(section.count)
+        cells, is_whole = section.open(), start == 0 and stop >= section.count
+        if is_whole and section.tally is not None:
+            return section.tally
+        tally: dict[bytes, int] = {}
+        for name in list(cells) if is_whole else section.order()[start:stop]:
+            cell = cells[name]
+            value = cell[VERSION_BYTES:] if isinstance(cell, bytes) else self.stream.get(name) or b""
+            consumer = value[_CONSUMER_AT:]
+            tally[consumer] = tally.get(consumer, 0) + 1
+        if is_whole and len(tally) <= _TALLIED_CONSUMERS_MAX:
+            section.tally = tally
+        return tally
 
     def may_have_pending(self, consumer: bytes) -> bool:
         """Return whether it is worth searching the pending entries for those of `consumer`.
@@ -473,7 +505,7 @@ def _unpack_position(value: bytes) -> Position:
 
 
 def _unpack_pending(entry_id: bytes, value: bytes) -> Pending:
-    return Pending(entry_id, value[_TIMES.size :], *_TIMES.unpack_from(value))
+    return Pending(entry_id, value[_CONSUMER_AT:], *_TIMES.unpack_from(value))
 
 
 def _without(seen: CausalContext, actor: bytes) -> dict[bytes, list[int]]:
