@@ -22,6 +22,7 @@ import hiredis
 
 from respkv.building.units import Heat
 from respkv.compilation import PACKAGE
+from respkv.datatypes.elements import runs, sections
 from respkv.simulation.clients import Reader
 from respkv.simulation.features import Feature
 from respkv.simulation.mixed_scenario import draw_without_stock
@@ -50,12 +51,15 @@ LOADS = (
     "HGETALL h; SMEMBERS e; LRANGE q 0 99; ZRANGE z 0 99",
     "ZREVRANGE z 0 9 WITHSCORES; ZRANGE z 0 5 BYSCORE LIMIT 0 5",
     "XREADGROUP GROUP g c# COUNT 1 BLOCK 900 STREAMS x > | XADD x MAXLEN ~ 999 1-#1 f v; XACK x g 1-#1; XLEN x",
+    "XADD x 2-#1 f v; XREADGROUP GROUP g c STREAMS x >; XPENDING x g",
     "XADD y * f v; XREVRANGE y + - COUNT 9",
     "BRPOP q1 q2 q3 1 | BLPOP q4 1 | LPUSH q3 job#; RPUSH q4 job#",
     "MULTI; INCR {m#}a; HSET {m#}b f 1; EXPIRE {m#}a 90; EXEC; MULTI; INCR m#; GET n#; EXEC",
     f"EVAL {_SCRIPT} 1 r# a; EVALSHA {_SHA1} 1 r# b",
     "; ".join(f"MULTI; INCR w{number}; EXPIRE w{number} 60; EXEC" for number in range(4)),
     "SET u# value EX 100; GET u#; EXPIRE u# 100; GET u#; EXPIRE u# 100",
+    "GEOADD g 10.0#1 0 a# 10 0.0#1 b# 10.0#1 0.0#1 c#; GEOSEARCH g FROMLONLAT 10 0 BYRADIUS 9 km ASC COUNT 9 WITHDIST",
+    "PFADD p b#; PFCOUNT p",
     "BF.ADD f a#; BF.EXISTS f b#",
     "SCAN 0 MATCH s* COUNT 30; SCAN 0 COUNT 100",
     "PUBLISH channel message#",
@@ -72,6 +76,11 @@ SHARDED_LOADS = (
     "GET a; GET b; INCR c#; SET l# a NX PX 900; MGET a b; MULTI; INCR {m}a; INCR {m}b; EXEC",
 )
 """The loads for a database 0 that is linearizable, in the same notation."""
+BULK_LOAD = (
+    "COPY e {e}#; COPY z {z}#; COPY q {q}#; RENAME {z}# y#; SUNIONSTORE {e}# e; ZRANGESTORE {z}# z 0 -1; "
+    "DUMP h; DUMP z; DEL {e}# {z}# {q}# y#"
+)
+"""Commands on whole collections, in the same notation."""
 ROUNDS = 18
 SEEDS = (
     (Feature.SPREAD, Feature.REGIONS),
@@ -136,6 +145,15 @@ class Cluster:
             pairs = " ".join(f"#{number} s#-{number}" for number in range(STOCK // 3))
             self.run(f"{command} {pairs}", rounds=3)
 
+    def copy_collections(self) -> None:
+        """Run `BULK_LOAD` twice. The second time its collections count as long, which is cheaper than filling them."""
+        self.run(BULK_LOAD, rounds=1)
+        cells_min, runs.LONG_CELLS_MIN = runs.LONG_CELLS_MIN, sections.CELLS_MAX + 1
+        try:
+            self.run(BULK_LOAD, rounds=1)
+        finally:
+            runs.LONG_CELLS_MIN = cells_min
+
     def grow(self) -> None:
         """Let the fourth node join, so that partitions move."""
         self._world.processes[3].start()
@@ -160,6 +178,7 @@ def _phases() -> Iterator[Callable[[], object]]:
     yield cluster.fill
     for load in LOADS:
         yield partial(cluster.run, load)
+    yield cluster.copy_collections
     yield cluster.grow
     cluster.switch_to_shards()
     for load in SHARDED_LOADS:

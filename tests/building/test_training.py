@@ -14,6 +14,7 @@ def test_every_load_runs_without_an_error() -> None:
     cluster.fill()
     for load in LOADS:
         cluster.run(load, rounds=2)
+    cluster.copy_collections()
     cluster.grow()
     with pytest.raises(TrainingError, match="GET: WRONGTYPE"):
         cluster.run("GET h", rounds=1)
