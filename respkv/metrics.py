@@ -60,9 +60,9 @@ class LatencyHistogram:
     def percentile(self, percent: float) -> int:
         wanted = self.count * percent / 100
         seen = 0
-        for bucket, count in self._counted():
+        for bucket, count in enumerate(self._buckets):
             seen += count
-            if seen >= wanted:
+            if count and seen >= wanted:
                 return _upper_of(bucket)
         return 0
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
 
 from respkv.cluster import published
@@ -146,10 +145,11 @@ class LiveNodes:
     def hints_outstanding(self) -> dict[NodeId, int]:
         """Return for each member that lacks writes how many hints all nodes that can be reached hold for it."""
         digits, members = published.ID_DIGITS, self._cluster.members
-        totals = Counter({owner[:digits]: len(rows) for owner, rows in self._hints.rows.items()})
+        totals = {owner[:digits]: len(rows) for owner, rows in self._hints.rows.items()}
         for node in self.usable() & members - {self._cluster.me}:
             if told := self._membership.application_value(node, published.HINTS):
-                totals.update(published.decode_hints(told))
+                for name, count in published.decode_hints(told).items():
+                    totals[name] = totals.get(name, 0) + count
         if not totals:
             return {}
-        return {node: totals[node[:digits]] for node in members if totals[node[:digits]]}
+        return {node: totals[node[:digits]] for node in members if totals.get(node[:digits])}

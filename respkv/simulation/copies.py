@@ -21,6 +21,7 @@ from respkv.simulation.process import Process
 from respkv.simulation.stored_units import record_of
 from respkv.simulation.world import World
 from respkv.storage.hash_trees import item_hash
+from respkv.storage.key_counts import KeyCounts
 from respkv.storage.section_rows import refers_to_rows
 from respkv.versions.records import (
     ABSENT,
@@ -158,7 +159,7 @@ def check_copies(world: World) -> Iterator[str]:
 
 
 def check_trees(world: World) -> Iterator[str]:
-    """Check that the hash trees of each node match its records."""
+    """Check that the hash trees and the running totals of each node match its records."""
     for process, node in world.nodes():
         trees, store = node.store.trees, node.store
         while not store.update_trees(store.tree_changes.count()):
@@ -177,6 +178,14 @@ def check_trees(world: World) -> Iterator[str]:
             yield f"n{process.index}: the hash trees of partitions {wrong} are not those of what it holds"
         if trees.corrected_total:
             yield f"n{process.index} found {trees.corrected_total} leaves of its hash trees wrong"
+        yield from _check_totals(store.key_counts, index=process.index)
+
+
+def _check_totals(counts: KeyCounts, *, index: int) -> Iterator[str]:
+    kept = (counts.reapable_count, counts.conflicted_count, counts.overdue.total)
+    summed = (sum(map(len, counts.reapable)), sum(counts.conflicted), sum(counts.overdue.counts))
+    if kept != summed:
+        yield f"n{index} has the totals {kept} of reapable, conflicted and overdue keys, its partitions {summed}"
 
 
 def check_surveys(world: World) -> Iterator[str]:

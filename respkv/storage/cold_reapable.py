@@ -40,7 +40,7 @@ def _since_ms(record: bytes) -> int:
 class ColdReapable:
     """The keys of the reapable records that are only on disk. All lists have one item for each partition."""
 
-    __slots__ = ("_bytes_max", "_names", "_unnamed_counts", "unscanned", "used_bytes")
+    __slots__ = ("_bytes_max", "_count", "_names", "_unnamed_counts", "unscanned", "used_bytes")
 
     def __init__(self, *, partitions_count: int) -> None:
         self._names: list[dict[bytes, int]] = [{} for _ in range(partitions_count)]
@@ -51,6 +51,8 @@ class ColdReapable:
         """The partitions that may have reapable records on disk whose names are not here."""
         self.used_bytes = 0
         self._bytes_max = 0
+        self._count = 0
+        """The number of all names, plus the sum of `_unnamed_counts`."""
 
     def limit(self, maxmemory: int) -> None:
         """Follow a change of `maxmemory`."""
@@ -63,7 +65,11 @@ class ColdReapable:
 
     def count(self) -> int:
         """Return about how many reapable records are only in the tables."""
-        return sum(map(len, filter(None, self._names))) + sum(self._unnamed_counts)
+        return self._count
+
+    def _count_unnamed(self, partition: int, change: int) -> None:
+        self._unnamed_counts[partition] += change
+        self._count += change
 
     def has_any(self, partition: int) -> bool:
         return len(self._names[partition]) > 0 or partition in self.unscanned
@@ -75,12 +81,12 @@ class ColdReapable:
     def add(self, partition: int, key: bytes, record: bytes) -> None:
         """Note that a reapable record is only in the tables."""
         if not stays_as_it_is(record) and not self._name(partition, key, record):
-            self._unnamed_counts[partition] += 1
+            self._count_unnamed(partition, 1)
 
     def remove(self, partition: int, key: bytes, record: bytes) -> None:
         """Note that a reapable record has come into memory, or has left the tables."""
         if not self.drop_name(partition, key) and self._unnamed_counts[partition] and not stays_as_it_is(record):
-            self._unnamed_counts[partition] -= 1
+            self._count_unnamed(partition, -1)
 
     def drop_name(self, partition: int, key: bytes) -> bool:
         """Note that a key is in memory. Returns whether it had a name here."""
@@ -88,6 +94,7 @@ class ColdReapable:
         if key not in names:
             return False
         del names[key]
+        self._count -= 1
         self.used_bytes -= len(key) + NAME_OVERHEAD_BYTES
         if not names:
             # A dictionary does not shrink by itself.
@@ -103,25 +110,27 @@ class ColdReapable:
                 self.overflow(partition)
                 return False
             self.used_bytes += size
+            self._count += 1
         names[key] = _since_ms(record)
         return True
 
     def overflow(self, partition: int) -> None:
         """Drop the names of a partition, and mark it as needing a scan."""
         self.unscanned.add(partition)
-        self._unnamed_counts[partition] += len(self._names[partition])
+        self._count_unnamed(partition, len(self._names[partition]))
         self._drop_names(partition)
 
     def _drop_names(self, partition: int) -> None:
         names = self._names[partition]
         if names:
             self.used_bytes -= sum(map(len, names)) + NAME_OVERHEAD_BYTES * len(names)
+            self._count -= len(names)
             names.clear()
 
     def forget(self, partition: int) -> None:
         """Note that a partition was flushed. The caller adds the records that are left in its tables."""
         self._drop_names(partition)
-        self._unnamed_counts[partition] = 0
+        self._count_unnamed(partition, -self._unnamed_counts[partition])
         self.unscanned.discard(partition)
 
     # --- scans
@@ -133,8 +142,8 @@ class ColdReapable:
     def note_scanned(self, partition: int, key: bytes, record: bytes) -> None:
         """Keep the name of a scanned record that cannot be purged yet, so that it needs no further scan."""
         if key not in self._names[partition] and self._name(partition, key, record):
-            self._unnamed_counts[partition] = max(self._unnamed_counts[partition] - 1, 0)
+            self._count_unnamed(partition, -min(self._unnamed_counts[partition], 1))
 
     def end_scan(self, partition: int) -> None:
         if partition not in self.unscanned:
-            self._unnamed_counts[partition] = 0
+            self._count_unnamed(partition, -self._unnamed_counts[partition])

@@ -7,8 +7,11 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from itertools import filterfalse
+from itertools import accumulate, filterfalse
 from typing import Final
+
+import msgspec
+from xxhash import xxh3_64_intdigest
 
 from respkv.databases import is_linearizable
 from respkv.storage.cold_reapable import ColdReapable
@@ -74,6 +77,24 @@ def _reapable_since_ms(record: bytes) -> int:
     return max(written_ms, expiry_of(record) or 0) if record[FORM_AT] == VALUE_EXPIRING else written_ms
 
 
+class Sizes:
+    """The numbers of keys of consecutive partitions, and what DBSIZE and RANDOMKEY derive from them."""
+
+    __slots__ = ("_cumulative", "counts", "digest", "total")
+
+    def __init__(self, counts: list[int]) -> None:
+        self.counts = counts
+        self.total: int = sum(counts)
+        self.digest: int = xxh3_64_intdigest(msgspec.msgpack.encode(counts))
+        """Replicas compare it, so all releases must compute it in the same way."""
+        self._cumulative: list[int] = []
+
+    def cumulative(self) -> list[int]:
+        if not self._cumulative:
+            self._cumulative = list(accumulate(self.counts))
+        return self._cumulative
+
+
 class KeyCounts:
     """Counts and lists of the keys of a store."""
 
@@ -81,15 +102,20 @@ class KeyCounts:
         "_cold_expiring",
         "_cold_overdue",
         "_cold_with_deadlines",
+        "_had_deadlines",
+        "_last_sizes",
+        "_used_end",
         "cold_reapable",
         "cold_timetable",
         "conflicted",
+        "conflicted_count",
         "live",
         "live_bytes",
         "long_rows",
         "only_deadlines",
         "overdue",
         "reapable",
+        "reapable_count",
         "reapable_total",
         "timetable",
         "volatile",
@@ -125,6 +151,14 @@ class KeyCounts:
         which it may have become reapable (unix ms)."""
         self.cold_reapable = ColdReapable(partitions_count=partitions_count)
         """The reapable keys that are only on disk."""
+        self.conflicted_count = 0
+        self.reapable_count = 0
+        """How many keys `conflicted` and `reapable` have in all partitions together."""
+        self._last_sizes = Sizes([])
+        self._used_end = 0
+        """No partition from this one on has ever had a key. INFO need not add up the databases there."""
+        self._had_deadlines = False
+        """Whether any hash has ever had fields that expire."""
         self.volatile_total = 0
         self.reapable_total = 0
         """How many records with an expiry were written, and how many became reapable. Background work has to keep up
@@ -149,17 +183,39 @@ class KeyCounts:
             return
         if (now ^ before) & HOLDS_VALUE:
             self.live[partition] = self.live[partition] + (1 if now & HOLDS_VALUE else -1)
+            self._note_used(partition)
         if (now ^ before) & HOLDS_SIBLINGS:
-            self.conflicted[partition] += 1 if now & HOLDS_SIBLINGS else -1
+            self._count_conflicted(partition, 1 if now & HOLDS_SIBLINGS else -1)
         if (now | before) & HAS_DEADLINES:
             self._note_deadlines(partition, key, now)
         if old and not now & IS_TIMED:
             self._drop_volatile(partition, key)
         if now & IS_REAPABLE and is_for_reaper(key, now):
-            self.reapable[partition][key] = _reapable_since_ms(new)
+            self._add_reapable(partition, key, new)
             self.reapable_total += 1
         elif old:
-            self.reapable[partition].pop(key, None)
+            self._drop_reapable(partition, key)
+
+    def _note_used(self, partition: int) -> None:
+        if partition >= self._used_end:
+            self._used_end = partition + 1
+
+    def _count_conflicted(self, partition: int, change: int) -> None:
+        self.conflicted[partition] += change
+        self.conflicted_count += change
+
+    def _add_reapable(self, partition: int, key: bytes, record: bytes) -> None:
+        keys = self.reapable[partition]
+        count_before = len(keys)
+        keys[key] = _reapable_since_ms(record)
+        self.reapable_count += len(keys) - count_before
+
+    def _drop_reapable(self, partition: int, key: bytes) -> bool:
+        """Return whether the key was in `reapable`."""
+        if self.reapable[partition].pop(key, None) is None:
+            return False
+        self.reapable_count -= 1
+        return True
 
     def resize(self, partition: int, record: bytes, more_bytes: int) -> None:
         """Note that a record has only changed its length."""
@@ -171,6 +227,7 @@ class KeyCounts:
         self.with_deadlines[partition].discard(key)
         self.only_deadlines[partition].discard(key)
         if now & HAS_DEADLINES:
+            self._had_deadlines = True
             self.with_deadlines[partition].add(key)
             if not now & WILL_EXPIRE:
                 self.only_deadlines[partition].add(key)
@@ -199,7 +256,7 @@ class KeyCounts:
 
     def sizes(self, partitions: Sequence[int]) -> list[int]:
         """Return the `size` of each partition."""
-        if self.overdue.has_any():
+        if self.overdue.total:
             return list(map(self.size, partitions))
         if isinstance(partitions, range):
             found = self.live[partitions.start : partitions.stop]
@@ -207,15 +264,20 @@ class KeyCounts:
             found = list(map(self.live.__getitem__, partitions))
         return found if not found or min(found) >= 0 else list(map(self.size, partitions))
 
+    def sizes_of(self, partitions: range) -> Sizes:
+        """Return the `sizes` of a range. The last result is reused while its counts are right."""
+        if self.overdue.total or self.live[partitions.start : partitions.stop] != self._last_sizes.counts:
+            self._last_sizes = Sizes(self.sizes(partitions))
+        return self._last_sizes
+
     def expiry_counts(self, partitions: range) -> tuple[int, int]:
         """Return the sums of `awaiting_expiry_count` and of `with_deadlines_count`."""
         first, end = partitions.start, partitions.stop
         cold = self._cold_expiring[first:end]
         has_cold = any(cold)
         if (
-            any(self.with_deadlines[first:end])
-            or any(self._cold_with_deadlines[first:end])
-            or any(self.overdue.counts[first:end])
+            (self._had_deadlines and (any(self.with_deadlines[first:end]) or any(self._cold_with_deadlines[first:end])))
+            or (self.overdue.total > 0 and any(self.overdue.counts[first:end]))
             or (has_cold and (min(cold) < 0 or any(self._cold_overdue[first:end])))
         ):
             return sum(map(self.awaiting_expiry_count, partitions)), sum(map(self.with_deadlines_count, partitions))
@@ -223,8 +285,10 @@ class KeyCounts:
 
     def size_of(self, partitions: range) -> int:
         first, end = partitions.start, partitions.stop
+        if first >= self._used_end:
+            return 0
         count = sum(self.live[first:end])
-        return max(count - sum(self.overdue.counts[first:end]), 0) if count else 0
+        return max(count - sum(self.overdue.counts[first:end]) if self.overdue.total else count, 0)
 
     def _expect(self, partition: int, key: bytes, record: bytes) -> None:
         """Schedule a key in the timetable for its expiry, unless it is already scheduled early enough."""
@@ -257,7 +321,7 @@ class KeyCounts:
             if is_overdue:
                 self.overdue.load(partition, key, entry_bytes(key, record))
         if is_for_reaper(key, now):
-            self.reapable[partition][key] = _reapable_since_ms(record)
+            self._add_reapable(partition, key, record)
             self.cold_reapable.remove(partition, key, record)
         elif self.cold_reapable.used_bytes:
             self.cold_reapable.drop_name(partition, key)
@@ -269,7 +333,7 @@ class KeyCounts:
             was_overdue = self.overdue.remove(partition, key)
             self._expect_dropped(partition, key, record, not_before_ms=0 if was_overdue else slot.at_ms)
             self._note_deadlines(partition, key, 0)
-        if self.reapable[partition].pop(key, None) is not None and record:
+        if self._drop_reapable(partition, key) and record:
             self.cold_reapable.add(partition, key, record)
 
     def shrink(self, partition: int) -> None:
@@ -285,8 +349,10 @@ class KeyCounts:
         self.long_rows.note(key, len(record))
         now = traits(record)
         self.live[partition] += bool(now & HOLDS_VALUE)
+        self._note_used(partition)
         self.resize(partition, record, entry_bytes(key, record))
-        self.conflicted[partition] += bool(now & HOLDS_SIBLINGS)
+        if now & HOLDS_SIBLINGS:
+            self._count_conflicted(partition, 1)
         if now & IS_TIMED:
             self._expect_dropped(partition, key, record, not_before_ms=0)
         if is_for_reaper(key, now):
@@ -312,6 +378,7 @@ class KeyCounts:
             if is_overdue:
                 self._cold_overdue[partition] = max(self._cold_overdue[partition] + change, 0)
         if found & HAS_DEADLINES:
+            self._had_deadlines = True
             self._cold_with_deadlines[partition] += change
 
     def _forget_cold(self, partition: int) -> None:
@@ -321,7 +388,8 @@ class KeyCounts:
         """Reset the counts of live keys of some partitions after a flush."""
         self.overdue.forget(partitions)
         for partition in partitions:
-            self.live[partition] = self.live_bytes[partition] = self.conflicted[partition] = 0
+            self.live[partition] = self.live_bytes[partition] = 0
+            self._count_conflicted(partition, -self.conflicted[partition])
             self._forget_cold(partition)
 
     def clear(self) -> None:
@@ -333,6 +401,7 @@ class KeyCounts:
         self.timetable = Timetable()
         self.cold_timetable.clear()
         self.reapable = [{} for _ in self.live]
+        self.reapable_count = 0
         for partition in range(len(self.live)):
             self.cold_reapable.forget(partition)
 
@@ -344,7 +413,10 @@ class KeyCounts:
         found = {key: traits(record) for key, record in shard.items()}
         sizes = [entry_bytes(key, record) for key, record in shard.items() if found[key] & HOLDS_VALUE]
         self.live[partition], self.live_bytes[partition] = len(sizes), sum(sizes)
-        self.conflicted[partition] = sum([bool(now & HOLDS_SIBLINGS) for now in found.values()])
+        if sizes:
+            self._note_used(partition)
+        conflicted_count = sum([bool(now & HOLDS_SIBLINGS) for now in found.values()])
+        self._count_conflicted(partition, conflicted_count - self.conflicted[partition])
         for key in [key for key in self.volatile[partition] if not found.get(key, 0) & IS_TIMED]:
             self._drop_volatile(partition, key)
         self.with_deadlines[partition], self.only_deadlines[partition] = set(), set()
@@ -356,4 +428,5 @@ class KeyCounts:
             if now & HAS_DEADLINES:
                 self._expect(partition, key, shard[key])
                 self._note_deadlines(partition, key, now)
+        self.reapable_count += len(self.reapable[partition]) - len(known)
         self.cold_reapable.forget(partition)

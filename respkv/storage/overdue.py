@@ -22,7 +22,7 @@ _NO_KEYS: Final[dict[bytes, int]] = {}
 class Overdue:
     """The overdue keys of a store. Sizes are `entry_bytes`."""
 
-    __slots__ = ("_dropped", "_keys", "_zeros", "before_ms", "counts", "dropped_bytes", "memory_bytes", "waiting")
+    __slots__ = ("_dropped", "_keys", "before_ms", "counts", "dropped_bytes", "memory_bytes", "total", "waiting")
 
     def __init__(self, *, partitions_count: int) -> None:
         self.counts: list[int] = [0] * partitions_count
@@ -30,7 +30,8 @@ class Overdue:
         self._keys: dict[int, dict[bytes, int]] = {}
         """The overdue keys in memory, by partition, with their sizes."""
         self._dropped: list[int] = [0] * partitions_count
-        self._zeros: list[int] = [0] * partitions_count
+        self.total = 0
+        """The sum of `counts`."""
         self.memory_bytes = 0
         self.dropped_bytes = 0
         """The approximate size of the overdue keys that are only in the tables. These are called *dropped* here."""
@@ -38,9 +39,9 @@ class Overdue:
         self.waiting: set[int] = set()
         """The partitions whose overdue keys wait for a replica. Meanwhile their dropped keys are in no timetable."""
 
-    def has_any(self) -> bool:
-        # Comparing lists is several times faster than `any`.
-        return self.counts != self._zeros
+    def _count(self, partition: int, change: int) -> None:
+        self.counts[partition] += change
+        self.total += change
 
     def in_memory(self, partition: int) -> dict[bytes, int]:
         return self._keys.get(partition, _NO_KEYS)
@@ -56,7 +57,7 @@ class Overdue:
         keys = self._keys.setdefault(partition, {})
         if key not in keys:
             keys[key] = size
-            self.counts[partition] += 1
+            self._count(partition, 1)
             self.memory_bytes += size
 
     def remove(self, partition: int, key: bytes) -> bool:
@@ -65,7 +66,7 @@ class Overdue:
         if keys is None or key not in keys:
             return False
         self.memory_bytes -= keys.pop(key)
-        self.counts[partition] -= 1
+        self._count(partition, -1)
         if not keys:
             del self._keys[partition]
         return True
@@ -73,14 +74,14 @@ class Overdue:
     def add_dropped(self, partition: int, size: int) -> None:
         """Count an overdue record that is only in the tables. `covers` must return True for it."""
         self._dropped[partition] += 1
-        self.counts[partition] += 1
+        self._count(partition, 1)
         self.dropped_bytes += size
 
     def load(self, partition: int, key: bytes, size: int) -> None:
         """Note that an overdue record was loaded into memory. `covers` must return True for it."""
         if self._dropped[partition]:
             self._dropped[partition] -= 1
-            self.counts[partition] -= 1
+            self._count(partition, -1)
             self.dropped_bytes = max(self.dropped_bytes - size, 0)
             self.add(partition, key, size)
 
@@ -89,5 +90,6 @@ class Overdue:
         before = sum(self._dropped)
         for partition in partitions:
             self.memory_bytes -= sum(self._keys.pop(partition, _NO_KEYS).values())
+            self.total -= self.counts[partition]
             self.counts[partition] = self._dropped[partition] = 0
         self.dropped_bytes = self.dropped_bytes * sum(self._dropped) // max(before, 1)

@@ -116,6 +116,7 @@ def test_stores_with_the_same_records_are_equal(steps: list[tuple[str, int, int]
     for store, record in zip(replicas.stores, replicas.held(), strict=True):
         assert not record or (records.is_well_formed(record) and put_together(take_apart(record)) == record)
         assert store.key_counts.live[replicas.partition] == records.holds_value(record)
+        assert store.key_counts.conflicted_count == sum(store.key_counts.conflicted)
         assert store.key_counts.conflicted[replicas.partition] == (records.siblings_count(record) > 1)
         assert not records.will_expire(record) or KEY in store.key_counts.volatile[replicas.partition]
         assert not records.is_reapable(record) or KEY in store.key_counts.reapable[replicas.partition]

@@ -210,6 +210,9 @@ class StoreAgainstModel(RuleBasedStateMachine):
         expiring = [key for key in keys if records.traits(self.stored(key)) & records.WILL_EXPIRE]
         assert store.key_counts.awaiting_expiry_count(partition) == len(expiring)
         assert store.key_counts.expiry_counts(range(partition, partition + 1))[0] == len(expiring)
+        assert store.key_counts.size_of(range(partition, partition + 1)) == len(sizes)
+        assert store.key_counts.sizes_of(range(partition, partition + 1)).total == len(sizes)
+        assert store.key_counts.reapable_count == sum(map(len, store.key_counts.reapable))
         assert (partition in store.trees.spoilt) == (partition in store.residency.unread)
         if not store.tree_changes.count():
             for key in keys:

@@ -8,13 +8,13 @@ from __future__ import annotations
 import hashlib
 import math
 from collections.abc import Callable, Mapping
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 from respkv.commands.cluster.masters import followers
 from respkv.commands.cluster.sentinel import sentinel_fields
 from respkv.commands.server.info_keyspace import count_databases, own_keyspace, whole_keyspace
-from respkv.commands.server.info_respkv import OWN_SECTIONS, flatten
+from respkv.commands.server.info_respkv import OWN_PREFIX, OWN_SECTIONS, disk_fields
 from respkv.commands.server.info_tls import tls_fields
 from respkv.commands.server.latency import histograms
 from respkv.commands.shared.modules import module_fields
@@ -31,7 +31,6 @@ from respkv.engine.plans.script import ask_node
 from respkv.engine.table import all_entries
 from respkv.keyspace.room import policy_of
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
-from respkv.pubsub.tracking import Mode
 from respkv.resp.writer import verbatim
 from respkv.transport.steps import Steps
 
@@ -88,14 +87,17 @@ def _sections_for(request: Request, counted: Mapping[int, int]) -> dict[str, Cal
 
 def _format(name: str, fields: Fields) -> str:
     """A field whose value is a list has a line for each item."""
-    lines = [f"# {name.upper() if name in {'cpu', 'tls'} else name.capitalize()}"]
+    lines: list[str] = []
     for field, value in fields.items():
         if type(value) is int or type(value) is str:
             lines.append(f"{field}:{value}")
         else:
             items = value if isinstance(value, list) else [value]
             lines += [f"{field}:{each:.2f}" if isinstance(each, float) else f"{field}:{each!s}" for each in items]
-    return "\r\n".join(lines if "".join(lines).isprintable() else map(printable, lines)) + "\r\n"
+    if not "".join(lines).isprintable():
+        lines = list(map(printable, lines))
+    title = f"# {name.upper() if name in {'cpu', 'tls'} else name.capitalize()}"
+    return ("\r\n" + OWN_PREFIX if name in OWN_SECTIONS else "\r\n").join([title, *lines]) + "\r\n"
 
 
 def human(count: int) -> str:
@@ -110,7 +112,8 @@ def human(count: int) -> str:
     return f"{size:.2f}T"
 
 
-def _zeros(names: str) -> Fields:
+@cache
+def _zeros(names: str) -> Mapping[str, int]:
     """Return fields that are always 0 here. Tools for Redis expect them."""
     return dict.fromkeys(names.split(), 0)
 
@@ -233,7 +236,6 @@ def memory_fields(context: Context, database: int = 0) -> Fields:
 
 
 def _persistence(context: Context) -> Fields:
-    disk = dict(flatten("disk", context.facts.get("disk", {})))
     return {
         **_zeros("loading async_loading rdb_changes_since_last_save"),
         **context.snapshots.info(),
@@ -243,7 +245,7 @@ def _persistence(context: Context) -> Fields:
         "aof_current_rewrite_time_sec": -1,
         "aof_last_bgrewrite_status": "ok",
         "aof_last_write_status": "ok",
-        "aof_current_size": disk.get("disk_log_bytes_on_disk", 0),
+        "aof_current_size": disk_fields(context).get("disk_log_bytes_on_disk", 0),
     }
 
 
@@ -287,7 +289,7 @@ def _stats(context: Context) -> Fields:
         "tracking_total_keys": len(context.tracking.readers),
         "tracking_total_items": context.tracking.items_count,
         "tracking_total_prefixes": len(
-            {prefix for client in context.clients.values() for prefix in (client.tracking or Mode()).prefixes}
+            {prefix for client in context.clients.values() if client.tracking for prefix in client.tracking.prefixes}
         ),
         **_zeros("unexpected_error_replies"),
         **_zeros("io_threaded_reads_processed io_threaded_writes_processed"),

@@ -30,14 +30,14 @@ TTL_SAMPLES = 64
 
 def own_keyspace(context: Context) -> dict[str, str]:
     """The keys of which this node has a copy, as in a Redis cluster. DBSIZE counts the keys of the whole cluster."""
-    return _lines(context, {number: _own_counts(context, number) for number in range(DATABASES)})
+    return _lines(context, dict(enumerate(_own_counts(context))))
 
 
 def whole_keyspace(context: Context, counted: Mapping[int, int]) -> dict[str, str]:
     """The keys of the whole cluster. `counted` has the databases that were just counted."""
     found: dict[int, tuple[int, int, int]] = {}
-    for number in range(DATABASES):
-        known = _own_counts(context, number)
+    for number, own in enumerate(_own_counts(context)):
+        known = own
         if number in _numbers(context) and not _has_whole(context, number):
             known = max(known, published_counts(context, number))
         keys = counted.get(number, known[0])
@@ -49,7 +49,7 @@ def count_databases(request: Request) -> Generator[Step, Any, dict[int, int]]:
     """Ask a read quorum of all databases for their numbers of keys, in one round. Those that fail are left out."""
     walk, readable = Walk(request), {}
     for number in _numbers(request.context):
-        partitions = _partitions(request.context, number)
+        partitions = database_ranges(request.context)[number]
         with suppress(ClientError):
             walk.groups(partitions)
             readable[number] = partitions
@@ -69,29 +69,39 @@ def _numbers(context: Context) -> range:
     return range(0 if not ring.epoch else DATABASES if ring.together_count else 1)
 
 
-def _partitions(context: Context, number: int) -> range:
-    return context.store.layout.partitions_behind(context.prefix_for(number))
+def database_ranges(context: Context) -> list[range]:
+    """Return the partitions of each database."""
+    layout = context.store.layout
+    found: list[range] = context.cached(
+        "database ranges",
+        (layout, context.cluster.is_spread),
+        lambda: [layout.partitions_behind(context.prefix_for(number)) for number in range(DATABASES)],
+    )
+    return found
 
 
 def _has_whole(context: Context, number: int) -> bool:
-    table, partitions = context.coordinator.table, _partitions(context, number)
+    table, partitions = context.coordinator.table, database_ranges(context)[number]
     is_complete = context.me in table.usable and not table.ring.stage
     return is_complete and all(table.holds[partitions.start : partitions.stop])
 
 
-def _own_counts(context: Context, number: int) -> tuple[int, int, int]:
-    counts, partitions = context.store.key_counts, _partitions(context, number)
-    keys = counts.size_of(partitions) + context.store.residency.unread_size(partitions)[0]
-    if not keys:
-        return 0, 0, 0
-    return keys, *counts.expiry_counts(partitions)
+def _own_counts(context: Context) -> list[tuple[int, int, int]]:
+    """Return the `keys`, `expires` and `subexpiry` of this node's copy of each database."""
+    counts, residency = context.store.key_counts, context.store.residency
+    found = []
+    for partitions in database_ranges(context):
+        keys = counts.size_of(partitions) + residency.unread_size(partitions)[0]
+        expires, subexpiry = counts.expiry_counts(partitions) if keys else (0, 0)
+        found.append((keys, expires, subexpiry))
+    return found
 
 
 def _lines(context: Context, found: Mapping[int, tuple[int, int, int]]) -> dict[str, str]:
     fields, counts = {}, context.store.key_counts
     for number, (keys, expires, subexpiry) in found.items():
         if keys:
-            partitions = _partitions(context, number)
+            partitions = database_ranges(context)[number]
             timed = compress(partitions, counts.volatile[partitions.start : partitions.stop])
             ttl_ms = _mean_ttl_ms(context, map(counts.expiring, timed))
             fields[f"db{number}"] = f"keys={keys},expires={expires},avg_ttl={ttl_ms},subexpiry={subexpiry}"

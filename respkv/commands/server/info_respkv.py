@@ -17,6 +17,7 @@ from respkv.engine.context import Context
 from respkv.errors import WRITE_REFUSALS
 
 Fields = dict[str, Any]
+OWN_PREFIX = "respkv_"
 
 
 def _respkv(context: Context) -> Fields:
@@ -44,7 +45,7 @@ def _respkv(context: Context) -> Fields:
         **context.survey_figures(),
         "records_dropped_from_memory": statistics.unloaded_records_total,
         **store.elements.figures(),
-        "keys_with_siblings": sum(store.key_counts.conflicted),
+        "keys_with_siblings": store.key_counts.conflicted_count,
         "siblings_refused": coordinator.local_actor.refused_total,
         "collection_merges": store.merges_total,
         "late_entries_skipped": coordinator.statistics.keys.late_entries_skipped_total,
@@ -74,7 +75,7 @@ def _respkv(context: Context) -> Fields:
         "damages": len(facts.get("damages", ())),
         **context.archiving.info(),
         **context.indexing.info(),
-        **dict(flatten("disk", facts.get("disk", {}))),
+        **disk_fields(context),
         **_regions(context),
     }
 
@@ -119,13 +120,20 @@ def _regions(context: Context) -> Fields:
     return fields
 
 
-def flatten(name: str, value: object) -> Iterator[tuple[str, Any]]:
+def disk_fields(context: Context) -> Fields:
+    """The process replaces its figures of the disk at intervals, and never changes them in place."""
+    disk = context.facts.get("disk")
+    fields: Fields = context.cached("disk fields", (disk,), lambda: dict(_flatten("disk", disk)))
+    return fields
+
+
+def _flatten(name: str, value: object) -> Iterator[tuple[str, Any]]:
     """Return the numbers and texts in nested figures. The name of each consists of the names that lead to it."""
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         value = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     if isinstance(value, Mapping):
         for key, item in value.items():
-            yield from flatten(f"{name}_{key}", item)
+            yield from _flatten(f"{name}_{key}", item)
     elif isinstance(value, bool):
         yield name, int(value)
     elif isinstance(value, int | float | str):
@@ -231,16 +239,15 @@ def _ring(context: Context) -> Fields:
     return fields
 
 
-def _with_prefix(title: str, section: Callable[[Context], Mapping[str, Any]]) -> Callable[[Context], Fields]:
-    return lambda context: {
-        f"respkv_{name}": value for name, value in {**section(context), **legacy.info_fields(context, title)}.items()
-    }
+def _with_legacy(title: str, section: Callable[[Context], Mapping[str, Any]]) -> Callable[[Context], Fields]:
+    return lambda context: {**section(context), **legacy.info_fields(context, title)}
 
 
 OWN_SECTIONS: dict[str, Callable[[Context], Fields]] = {
-    "respkv": _with_prefix("respkv", _respkv),
-    "quorum": _with_prefix("quorum", _quorum),
-    "hints": _with_prefix("hints", _hints),
-    "repair": _with_prefix("repair", lambda context: context.repair_figures()),
-    "ring": _with_prefix("ring", _ring),
+    "respkv": _with_legacy("respkv", _respkv),
+    "quorum": _with_legacy("quorum", _quorum),
+    "hints": _with_legacy("hints", _hints),
+    "repair": _with_legacy("repair", lambda context: context.repair_figures()),
+    "ring": _with_legacy("ring", _ring),
 }
+"""They return their fields without `OWN_PREFIX`."""

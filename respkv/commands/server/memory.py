@@ -6,8 +6,8 @@ import sys
 
 from respkv.commands.legacy import fields as legacy
 from respkv.commands.server.info import memory_fields
+from respkv.commands.server.info_keyspace import database_ranges
 from respkv.commands.shared.options import options_in
-from respkv.databases import DATABASES
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container, key_command
 from respkv.engine.spec import EITHER
@@ -70,8 +70,7 @@ def memory_stats(request: Request) -> bytes:
 def _databases(context: Context) -> dict[str, dict[str, int]]:
     """Return what the entries of records take besides keys and values, for each database that has keys here."""
     store, found = context.store, {}
-    for database in range(DATABASES):
-        partitions = store.layout.partitions_behind(context.prefix_for(database))
+    for database, partitions in enumerate(database_ranges(context)):
         part = slice(partitions.start, partitions.stop)
         if any(store.key_counts.live[part]):
             records_count = sum(map(len, store.shards[part]))

@@ -146,7 +146,7 @@ class DeadKeys:
 
     def _measure(self) -> None:
         key_counts = self._store.key_counts
-        count, self._dropped_count = sum(map(len, key_counts.reapable)), key_counts.cold_reapable.count()
+        count, self._dropped_count = key_counts.reapable_count, key_counts.cold_reapable.count()
         if count:
             self._samples.append(self._take_sample())
             sample = self._sample = _Sample(*map(sum, zip(*self._samples, strict=True)))
@@ -157,7 +157,7 @@ class DeadKeys:
         if self._unrest():
             overdue = key_counts.overdue
             rows_count = count + self._dropped_count
-            overdue_count = sum(overdue.counts)
+            overdue_count = overdue.total
             rows_bytes = rows_count * self._record_bytes + overdue.memory_bytes + overdue.dropped_bytes
             rows_bytes += ROW_OVERHEAD_BYTES * (rows_count + overdue_count) - ENTRY_OVERHEAD_BYTES * overdue_count
             self._disk_bytes.append((self._local.turn.now, rows_bytes))
@@ -197,7 +197,7 @@ class DeadKeys:
         return self._in_memory_count * self._tombstone_bytes() * sample.old_count // max(sample.dead_count, 1)
 
     def _count(self) -> int:
-        return self._in_memory_count + self._dropped_count + sum(self._store.key_counts.overdue.counts)
+        return self._in_memory_count + self._dropped_count + self._store.key_counts.overdue.total
 
     def _disk_left_s(self) -> int | None:
         """Return when the disk will be full if dead keys go on growing as they do, or None if they do not."""

@@ -196,7 +196,7 @@ class Reaper:
 
     def figures(self) -> dict[str, int | str]:
         key_counts = self._local.store.key_counts
-        in_memory, on_disk = sum(map(len, filter(None, key_counts.reapable))), key_counts.cold_reapable.count()
+        in_memory, on_disk = key_counts.reapable_count, key_counts.cold_reapable.count()
         return {
             "tombstones_reaped": self.reaped_total,
             "siblings_settled": self.settled_total,
