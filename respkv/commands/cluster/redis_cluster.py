@@ -211,7 +211,8 @@ def _encode_slots(request: Request, places: list[tuple[NodeId, str, int]]) -> by
 def _slots_of_masters(request: Request) -> defaultdict[NodeId, list[tuple[int, int]]]:
     """Return the slots of which each node is the master: the first and the last of each range."""
     slots: defaultdict[NodeId, list[tuple[int, int]]] = defaultdict(list)
-    for first, last, master in _join(slot_masters(request.context, request.mode)):
+    masters = slot_masters(request.context, request.mode)
+    for first, last, master in request.context.cached(f"ranges {request.mode.kind}", masters, lambda: _join(masters)):
         slots[master].append((first, last))
     return slots
 

@@ -195,8 +195,11 @@ def _describe_cluster(context: Context, present: list[MemberView], down: set[Nod
 
 
 def _short_ratio(ring: Ring, region: str, down: set[NodeId]) -> float:
+    if not down:
+        return 0.0
     shares = shares_in(ring, region)
-    return sum(not down.isdisjoint(ring.names(replicas)) for replicas in shares) / len(shares) if down else 0.0
+    counts = Counter(shares).items()
+    return sum(count for replicas, count in counts if not down.isdisjoint(ring.names(replicas))) / len(shares)
 
 
 def _describe_regions(context: Context, present: list[Node]) -> list[Region]:

@@ -32,6 +32,7 @@ from respkv.engine.declare import command
 from respkv.errors import ClientError, PeerProtocolError, as_text
 from respkv.ids import NodeId
 from respkv.keyspace.heat import NAME_BYTES_MAX, Counter
+from respkv.placement.ring import Placement
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import bulk
 from respkv.transport.rpc_methods import RpcMethod, packed
@@ -235,14 +236,18 @@ def _from_best_replicas(
 
 def _is_covered(context: Context, scope: Scope, complete: set[NodeId]) -> bool:
     """Return whether each partition of a scope has a replica with a complete answer."""
-    layout, placements = context.store.layout, context.coordinator.table.whole.placements
+    table = context.coordinator.table
     return context.cluster.is_founded and all(
         not complete.isdisjoint(placement.counting)
-        for partition in {layout.home(each) for each in range(layout.count)}
-        if (placement := placements[partition]).stored
-        and scope.database in {None, layout.database(partition)}
-        and scope.node in {None, *placement.stored}
+        for database, placement in context.cached("placements by database", table, partial(_placements, context))
+        if placement.stored and scope.database in {None, database} and scope.node in {None, *placement.stored}
     )
+
+
+def _placements(context: Context) -> set[tuple[int, Placement]]:
+    """Return each database with each of its different placements."""
+    layout, placements = context.store.layout, context.coordinator.table.whole.placements
+    return {(layout.database(home), placements[home]) for home in set(map(layout.home, range(layout.count)))}
 
 
 def _unlisted(missed: int, listed: list[int], count: int) -> int:

@@ -54,21 +54,29 @@ def command_count(request: Request) -> bytes:
 )
 def command_list(request: Request) -> bytes:
     """Returns a list of command names."""
-    found = [each for entry in request.context.renames.listed() for each in (entry, *entry.subcommands.values())]
     words = request.words[2:]
-    if words:
-        if len(words) != 3 or words[0].upper() != b"FILTERBY":
-            raise SyntaxProblemError
-        kind, wanted = parse_choice(words[1], (b"MODULE", b"ACLCAT", b"PATTERN")), words[2]
-        if kind == b"PATTERN":
-            found = [entry for entry in found if matches(wanted.lower(), entry.shown_name.lower().encode())]
-        elif kind == b"MODULE":
-            groups = [module.group for module in BUILT_IN if module.name.encode() == wanted]
-            found = [entry for entry in found if entry.group in groups]
-        else:
-            category = wanted.decode("latin-1").lower()
-            found = [entry for entry in found if category in categories_of(entry)]
-    return bulks([entry.shown_name.encode() for entry in found])
+    if not words:
+        reply: bytes = request.context.cached("command names", None, lambda: _names(_with_subcommands(request)))
+        return reply
+    if len(words) != 3 or words[0].upper() != b"FILTERBY":
+        raise SyntaxProblemError
+    kind, wanted = parse_choice(words[1], (b"MODULE", b"ACLCAT", b"PATTERN")), words[2]
+    found = _with_subcommands(request)
+    if kind == b"PATTERN":
+        return _names([entry for entry in found if matches(wanted.lower(), entry.shown_name.lower().encode())])
+    if kind == b"MODULE":
+        groups = [module.group for module in BUILT_IN if module.name.encode() == wanted]
+        return _names([entry for entry in found if entry.group in groups])
+    category = wanted.decode("latin-1").lower()
+    return _names([entry for entry in found if category in categories_of(entry)])
+
+
+def _with_subcommands(request: Request) -> list[Command]:
+    return [each for entry in request.context.renames.listed() for each in (entry, *entry.subcommands.values())]
+
+
+def _names(entries: list[Command]) -> bytes:
+    return bulks([entry.shown_name.encode() for entry in entries])
 
 
 @command(
