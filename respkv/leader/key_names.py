@@ -6,7 +6,7 @@ script runs in a thread, on names that a read quorum has listed (see `engine.pla
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final, Protocol
 
 from respkv.errors import ClientError, NotReadyError
@@ -37,7 +37,10 @@ class KeyNames(Protocol):
     def names(self, db: Keyspace, partition: int) -> list[bytes]:
         """Return the stored names of the keys that exist."""
 
-    def count(self, db: Keyspace, partition: int) -> int:
+    def filled(self, partitions: range) -> Iterable[int]:
+        """Return those of some partitions that may have keys, in order."""
+
+    def count(self, db: Keyspace, partitions: range) -> int:
         """Return the number of keys. As in Redis, it may include some that have just expired."""
 
     def kind(self, db: Keyspace, key: bytes) -> int:
@@ -63,7 +66,7 @@ class HeldNames:
             )
         if db.has_fragments or self._is_behind():
             raise NotListedError("the keys of the database cannot be listed until its leader has caught up")
-        if lists_all and sum(self.count(db, each) for each in self.layout.partitions_behind(db.prefix)) > LISTED_MAX:
+        if lists_all and self.count(db, self.layout.partitions_behind(db.prefix)) > LISTED_MAX:
             raise NotListedError(f"the database has more than {LISTED_MAX} keys, which only SCAN can list here")
 
     def names(self, db: Keyspace, partition: int) -> list[bytes]:
@@ -73,8 +76,11 @@ class HeldNames:
             key for key, record in records.items() if record and record >= flush_stamp and is_visible(record, now_ms)
         ]
 
-    def count(self, _: Keyspace, partition: int) -> int:
-        return self._store.key_counts.size(partition)
+    def filled(self, partitions: range) -> Iterable[int]:
+        return filter(self._store.shards.__getitem__, partitions)
+
+    def count(self, _: Keyspace, partitions: range) -> int:
+        return sum(self._store.key_counts.sizes(partitions))
 
     def kind(self, db: Keyspace, key: bytes) -> int:
         return db.kind(key)
@@ -107,8 +113,11 @@ class ListedNames:
         used = db.usable or ()
         return [key for key in self._names.get(partition, ()) if key not in used or db.exists(key)]
 
-    def count(self, db: Keyspace, partition: int) -> int:
-        return len(self.names(db, partition))
+    def filled(self, partitions: range) -> Iterable[int]:
+        return filter(self._names.__contains__, partitions)
+
+    def count(self, db: Keyspace, partitions: range) -> int:
+        return sum(len(self.names(db, partition)) for partition in self.filled(partitions))
 
     def kind(self, db: Keyspace, key: bytes) -> int:
         # The script starts again with a copy of each key that it has used.

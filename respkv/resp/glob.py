@@ -108,6 +108,12 @@ def longest_literal(pattern: bytes) -> bytes:
     return longest
 
 
+def literal_ending(pattern: bytes) -> bytes:
+    """Return bytes with which each matching text ends."""
+    last = _segments(pattern)[-1]
+    return last if isinstance(last, bytes) else b""
+
+
 def _fits(segment: Segment, text: bytes, position: int) -> bool:
     """Return whether the segment matches at this place. The text must be long enough."""
     return text.startswith(segment, position) if isinstance(segment, bytes) else segment.fits(text, position)

@@ -8,7 +8,9 @@ import msgspec
 import pytest
 
 from respkv import formats
+from respkv.cluster.published import SURVEY
 from respkv.cluster.upgrades import Upgrades
+from respkv.commands.keys.listings import Gleaned, GleanRequest, KeysAnswer, agreed_start
 from respkv.transport import frames
 from respkv.versions import records
 from tests.support.harness import Connection
@@ -46,6 +48,7 @@ def requests(world: TappedWorld, name: bytes) -> list[Any]:
 
 def without_spans(_sender: Any, _receiver: Any, _kind: int, body: bytes) -> bytes:
     """Let peers answer like a release that knows no RPCs on ranges of partitions."""
+    body = body.replace(b"\xc4\x05glean", b"\xc4\x05other")
     return body.replace(b"\xc4\x04skim", b"\xc4\x04lost").replace(b"\xc4\x05tally", b"\xc4\x05other")
 
 
@@ -53,7 +56,7 @@ def test_equal_replicas_answer_once_for_all_partitions_and_an_earlier_release_fo
     world, client = filled(3)
     keys = client("KEYS", "*")
     assert (client("DBSIZE"), client("RANDOMKEY") in NAMES, sorted(keys)) == (600, True, sorted(NAMES))
-    assert [len(requests(world, name)) for name in (b"skim", b"tally", b"sift", b"census")] == [1, 1, 1, 0]
+    assert [len(requests(world, name)) for name in (b"skim", b"tally", b"sift", b"census")] == [2, 1, 0, 0]
     world.change = without_spans
     assert (client("DBSIZE"), client("KEYS", "*")) == (600, keys)
     assert (len(requests(world, b"census")), requests(world, b"list")) == (1, [])
@@ -71,6 +74,62 @@ def test_equal_counts_of_different_keys_are_not_trusted(count: int) -> None:
             deleted = records.tombstone(stamp=records.stamp_of(node.store.get(key)) + 1, actor=bytes(8))
             node.store.merge_pairs([key, deleted])
     assert client("DBSIZE") == len(client("KEYS", "*")) == 598
+
+
+def test_more_nodes_than_replicas_answer_once_for_many_partitions_and_an_earlier_release_for_each() -> None:
+    world, client = filled(5)
+    keys = client("KEYS", "*")
+    assert (sorted(keys), requests(world, b"sift")) == (sorted(NAMES), [])
+    assert 0 < len(requests(world, b"glean")) < 5
+    found = pages(client, "COUNT", 150)
+    assert [name for _, page in found for name in page] == keys
+    assert (len(found), requests(world, b"sift")) == (4, [])
+    world.change = without_spans
+    assert [name for _, page in pages(client, "COUNT", 150) for name in page] == keys
+    assert (sorted(client("KEYS", "*")), requests(world, b"list")) == (sorted(NAMES), [])
+
+
+def test_a_large_partition_among_small_ones_is_read_in_pieces() -> None:
+    _, client = filled(5)
+    tagged = [b"{tag}%d" % number for number in range(600)]
+    client.ask(*[[b"SET", name, b"v"] for name in tagged])
+    found = pages(client, "COUNT", 250)
+    assert names(found) == sorted(client("KEYS", "*")) == sorted(NAMES + tagged)
+    assert max(len(page) for _, page in found) <= 500
+
+
+def test_a_joined_piece_ends_at_the_limit_at_a_missing_answer_or_at_a_difference() -> None:
+    def joined(digests: list[int], limit: int = 100) -> tuple[KeysAnswer | None, bool]:
+        asked = GleanRequest(1, [2, 3, 5], limit, None, 0, [])
+        named = Gleaned([2, 2, 2], [7, 8, 9], {2: [b"a"], 5: [b"b"]})
+        other = Gleaned([2] * len(digests), digests, {})
+        return agreed_start([2, 3, 5], [(asked, named), (asked, other)], limit=limit)
+
+    assert joined([7, 8, 9]) == (KeysAnswer(5, None, 6, [b"a", b"b"]), False)
+    assert joined([7, 8, 9], limit=3) == joined([7, 8]) == (KeysAnswer(3, None, 4, [b"a"]), False)
+    assert joined([7, 0, 9]) == (KeysAnswer(2, None, 2, [b"a"]), True)
+    assert (joined([0, 8, 9]), joined([])) == ((None, True), (None, False))
+
+
+def test_the_cached_choice_of_readers_follows_the_quorum_and_what_nodes_publish(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world, client = filled(3)
+
+    def asked() -> set[int]:
+        world.messages.clear()
+        assert client("DBSIZE") == 600
+        return {receiver for _, receiver, kind, body in world.messages if kind == frames.REQUEST and b"tally" in body}
+
+    (first,) = asked()
+    membership, surveying = type(world.nodes[0].context.membership), (world.processes[first].address.node, SURVEY)
+    value_of = membership.application_value
+    monkeypatch.setattr(
+        membership, "application_value", lambda self, *of: 50 if of == surveying else value_of(self, *of)
+    )
+    assert asked() == {1, 2} - {first}
+    client("RESPKV", "QUORUM", "R", 3)
+    assert asked() == {1, 2}
 
 
 def test_a_page_takes_one_rpc_for_few_partitions_and_no_name_is_sent() -> None:

@@ -304,6 +304,8 @@ CALLS = {
     "skim from a negative hash": ("skim", [[1, 0, 1], -1, 10, None, 0, True]),
     "skim of no rows": ("skim", [[1, 0, 1], 0, 0, None, 0, True]),
     "skim of no partitions": ("skim", [[1, 1, 1], 0, 10, None, 0, True]),
+    "glean of partitions out of range": ("glean", [1, [-1, 5000], 10, None, 0, []]),
+    "glean of too many partitions": ("glean", [1, [0] * 5000, 10, None, 0, []]),
     "tally of partitions out of range": ("tally", [1, 0, 5000]),
     "tally of a negative partition": ("tally", [1, -1, 1]),
     "sift from a negative hash": ("sift", [[1, []], [[0, -1]], 10, None, 0, [0]]),

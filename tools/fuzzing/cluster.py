@@ -328,6 +328,7 @@ def _call_directly(world: World) -> None:
         "scan": encode([[[partition, 0]], 10, b"*", 0]),
         "list": encode([[node.cluster.ring.epoch, []], [[partition, 0]], 10, b"*"]),
         "skim": encode([[node.cluster.ring.epoch, partition, partition + 1], 0, 10, b"*", 0, True]),
+        "glean": encode([node.cluster.ring.epoch, [partition], 10, b"*", 0, [partition]]),
         "tally": encode([node.cluster.ring.epoch, partition, partition + 1]),
         "keep": encode([key, record]),
         "tree-leaves": encode([partition]),

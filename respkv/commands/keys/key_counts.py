@@ -12,7 +12,7 @@ Rule 4: whole lists are compared, and Python loops only over the partitions that
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Collection, Generator, Sequence
 from itertools import chain, compress, islice
 from operator import ne, not_, or_
 from typing import Any, NamedTuple
@@ -49,16 +49,15 @@ def count_keys(walk: Walk, partitions: Sequence[int]) -> Generator[Step, Any, in
     tallied = yield from _tally(walk, partitions)
     if tallied is not None:
         return tallied
-    live, total, left = walk.context.live, 0, partitions
+    total, left = 0, partitions
     before: Counts = {}
     for number in range(ROUNDS_MAX):
         if not left:
             break
-        is_thorough = number >= QUICK_ROUNDS or any(
-            len(nodes) > 1 and not live.are_in_step(nodes) for nodes in walk.groups(left)[0]
-        )
+        shared = [nodes for nodes in walk.groups(left)[0] if len(nodes) > 1]
+        is_thorough = number >= QUICK_ROUNDS or not all(_in_step(walk, shared).values())
         found = yield from _ask_quorums(walk, left, is_thorough=is_thorough)
-        in_step = {readers: live.are_in_step(readers) for readers in {counted.readers for counted in found.values()}}
+        in_step = _in_step(walk, {counted.readers for counted in found.values()})
         asked_count, unsettled = len(left), list[int]()
         for group, counted in found.items():
             count = _agreed(counted, before.get(group), are_in_step=in_step[counted.readers])
@@ -74,6 +73,14 @@ def count_keys(walk: Walk, partitions: Sequence[int]) -> Generator[Step, Any, in
     while pending:
         total += sum(len(piece.keys) for piece in (yield from walk.next_pieces(pending)))
     return total
+
+
+def _in_step(walk: Walk, quorums: Collection[Readers]) -> dict[Readers, bool]:
+    """Return whether the readers of each quorum are in step. Usually one look at all nodes tells."""
+    live = walk.context.live
+    if live.are_in_step(list(set(chain.from_iterable(quorums)))):
+        return dict.fromkeys(quorums, True)
+    return {readers: live.are_in_step(readers) for readers in quorums}
 
 
 def _tally(walk: Walk, partitions: Sequence[int]) -> Generator[Step, Any, int | None]:

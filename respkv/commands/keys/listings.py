@@ -9,11 +9,15 @@ is disputed, and has to be read like any other.
 Rule 3: nearly always the replicas agree. So at first only one of them sends names, and all send digests ("sift").
 Rule 4: if a range of partitions has the same readers, each answers once for the whole range ("skim", "tally"). The
 partitions are asked one by one only if these answers differ, or if a reader does not know the RPC.
+Rule 5: small partitions with different readers are asked for together, and their digests are compared as whole lists
+("glean"). If these differ, rule 3 applies.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Sequence
+from itertools import accumulate, chain
 from typing import Annotated, Final
 
 import msgspec
@@ -28,7 +32,7 @@ from respkv.versions.records import is_collection, is_plain, newest_stamp_of
 PIECE_ROWS_MAX = 500
 """The most rows that a node looks at in one round."""
 SKIMMED_ROWS_MAX = 2500
-"""The same for "skim", if all rows are in memory."""
+"""The same for "skim" and "glean", if all rows are in memory."""
 WINDOW_MAX: Final = 256
 """The most partitions to ask for one by one in a round, or to read from disk."""
 PIECE_BYTES_MAX = 256 * 1024
@@ -104,6 +108,31 @@ class SkimRequest(msgspec.Struct, array_like=True):
     """Whether the caller wants the names from this node."""
 
 
+class GleanRequest(msgspec.Struct, array_like=True):
+    """The RPC "glean", which reads whole partitions from memory. The node that is asked has to hold them all."""
+
+    epoch: int
+    """The epoch of the caller's ring."""
+    partitions: list[int]
+    limit: int
+    pattern: bytes | None
+    kind: int
+    named: list[int]
+    """The partitions of which the caller wants the names from this node."""
+
+
+class Gleaned(msgspec.Struct, array_like=True):
+    """The fields of `Sifted` for the first partitions of a `GleanRequest`.
+
+    The lists end at the limit, or before a partition that is too large or not in memory.
+    """
+
+    looked_at: list[Annotated[int, msgspec.Meta(ge=0)]]
+    digests: list[int]
+    keys: dict[int, list[bytes]]
+    """By partition. Those without names are left out."""
+
+
 class Tally(msgspec.Struct, array_like=True):
     """The sum of a `PartitionCount`, and digests of its two lists."""
 
@@ -170,6 +199,7 @@ def _decode_sum(answer: bytes) -> int:
 
 SIFT: Final = RpcMethod("sift", argument=packed(SiftRequest), answer=packed(list[Sifted]))
 SKIM: Final = RpcMethod("skim", argument=packed(SkimRequest), answer=packed(Sifted))
+GLEAN: Final = RpcMethod("glean", argument=packed(GleanRequest), answer=packed(Gleaned))
 TALLY: Final = RpcMethod("tally", argument=packed(Span), answer=packed(Tally))
 LIST: Final = RpcMethod("list", argument=packed(ListRequest), answer=packed(list[Listing]))
 COUNT: Final = RpcMethod("census", argument=packed(CountRequest), answer=packed(PartitionCount))
@@ -177,6 +207,37 @@ COUNT: Final = RpcMethod("census", argument=packed(CountRequest), answer=packed(
 SCAN: Final = RpcMethod("scan", argument=packed(ScanRequest), answer=packed(list[KeysAnswer]))
 SUM: Final = RpcMethod("count", argument=packed(list[int]), answer=Codec(encode=_encode_sum, decode=_decode_sum))
 RANDOM: Final = RpcMethod("random", argument=packed(list[int]), answer=packed(list[bytes]))
+
+
+def agreed_start(
+    window: Sequence[int], answers: Sequence[tuple[GleanRequest, Gleaned]], *, limit: int
+) -> tuple[KeysAnswer | None, bool]:
+    """Join the first partitions of a sorted window, as far as all their readers have answered and agree.
+
+    Returns a piece of about `limit` rows whose `partition` is the last one that it covers, or None if it would cover
+    none. Also returns whether any answers differ.
+    """
+    end = window[-1] + 1
+    digests: dict[int, int] = {}
+    rows: dict[int, int] = {}
+    keys: dict[int, list[bytes]] = {}
+    for asked, answer in answers:
+        if len(answer.digests) < len(asked.partitions):
+            end = min(end, asked.partitions[len(answer.digests)])
+        digests.update(zip(asked.partitions, answer.digests, strict=False))
+        rows.update(zip(asked.partitions, answer.looked_at, strict=False))
+        keys.update(answer.keys)
+    do_differ = False
+    for asked, answer in answers:
+        if answer.digests != list(map(digests.__getitem__, asked.partitions[: len(answer.digests)])):
+            differing = set(zip(asked.partitions, answer.digests, strict=False)) - digests.items()
+            end, do_differ = min(end, min(differing)[0]), True
+    totals = list(accumulate(map(rows.__getitem__, window[: bisect_left(window, end)])))
+    if not totals:
+        return None, do_differ
+    last = min(bisect_left(totals, limit), len(totals) - 1)
+    names = chain.from_iterable(filter(None, map(keys.get, window[: last + 1])))
+    return KeysAnswer(window[last], None, totals[last], list(names)), do_differ
 
 
 def merged(listings: Sequence[Listing], *, kind: int) -> tuple[KeysAnswer, list[bytes]]:

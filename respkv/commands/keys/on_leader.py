@@ -30,7 +30,7 @@ def _open(db: Keyspace, *, lists_all: bool = False) -> tuple[KeyNames, range]:
 
 def all_keys(db: Keyspace, _: list[bytes]) -> list[bytes]:
     names, partitions = _open(db, lists_all=True)
-    return [key for partition in partitions for key in names.names(db, partition)]
+    return [key for partition in names.filled(partitions) for key in names.names(db, partition)]
 
 
 def _matching(found: list[bytes], pattern: bytes | None) -> list[bytes]:
@@ -50,22 +50,27 @@ def scan(db: Keyspace, words: list[bytes]) -> bytes:
     hash_bits = CURSOR_BITS - (names.layout.ring_size.bit_length() - 1)
     place, first_hash = cursor >> hash_bits, (cursor & (1 << hash_bits) - 1) << 64 - hash_bits
     found: list[bytes] = []
-    while place < len(partitions) and len(found) < min(count, SCANNED_MAX):
-        found += [key for key in names.names(db, partitions[place]) if xxh64_intdigest(key) >= first_hash]
-        place, first_hash = place + 1, 0
+    rest, place = partitions[place:], len(partitions)
+    for partition in names.filled(rest):
+        least_hash = first_hash if partition == rest.start else 0
+        found += [key for key in names.names(db, partition) if xxh64_intdigest(key) >= least_hash]
+        if len(found) >= min(count, SCANNED_MAX):
+            place = partition + 1 - partitions.start
+            break
     found = [key for key in _matching(found, pattern) if not kind or names.kind(db, key) == kind]
     return scan_reply(place << hash_bits if place < len(partitions) else 0, [shown(key) for key in found])
 
 
 def dbsize(db: Keyspace, _: list[bytes]) -> bytes:
     names, partitions = _open(db)
-    return integer(sum(names.count(db, partition) for partition in partitions))
+    return integer(names.count(db, partitions))
 
 
 def randomkey(db: Keyspace, _: list[bytes]) -> bytes:
     names, partitions = _open(db)
-    for partition in db.rng.sample(partitions, len(partitions)):
-        if found := names.names(db, partition):
+    left = list(names.filled(partitions))
+    while left:
+        if found := names.names(db, left.pop(db.rng.randrange(len(left)))):
             return bulk(shown(db.rng.choice(found)))
     return db.nil
 

@@ -73,7 +73,7 @@ class Page:
         )
         if piece is None:
             return False
-        self._index += piece.partition - partition
+        self._index = bisect_left(self._partitions, piece.partition)
         self._take([piece], self._looked_at + rows)
         return True
 

@@ -11,6 +11,7 @@ Rule 3: a position (a partition and a hash in it) means the same on every node, 
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from functools import partial
@@ -22,7 +23,10 @@ from respkv.cluster.published import FORMAT, SURVEY
 from respkv.commands.keys import listings
 from respkv.commands.keys.listings import (
     PIECE_ROWS_MAX,
+    SKIMMED_ROWS_MAX,
     WINDOW_MAX,
+    Gleaned,
+    GleanRequest,
     KeysAnswer,
     Listing,
     ListRequest,
@@ -49,7 +53,9 @@ from respkv.versions.records import is_well_formed
 
 FAILURES_MAX: Final = 3
 RETRY_S: Final = 0.1
-SPAN_RPCS: Final = (listings.SKIM.name, listings.TALLY.name)
+SPAN_RPCS: Final = (listings.SKIM.name, listings.GLEAN.name, listings.TALLY.name)
+GLEANED_MIN: Final = 8
+"""A round that is expected to cover fewer partitions asks for them one by one."""
 
 Readers = tuple[NodeId, ...]
 """The nodes that are asked for a partition."""
@@ -94,11 +100,34 @@ def shares_of(groups: Groups) -> dict[NodeId, list[int]]:
     return shares
 
 
+class Choice:
+    """The readers of some partitions. Commands share it through a cache, so it must not be changed."""
+
+    __slots__ = ("_shares", "asks_fallback", "groups", "is_mixed", "nodes", "partner")
+
+    def __init__(self, groups: Groups, *, is_mixed: bool, asks_fallback: bool, partner: NodeId | None) -> None:
+        self.groups = groups
+        self.is_mixed = is_mixed
+        self.asks_fallback = asks_fallback
+        self.partner = partner
+        self.nodes: set[NodeId] = {node for readers in groups for node in readers}
+        self._shares: list[tuple[NodeId, list[int], list[int]]] = []
+
+    def shares(self) -> list[tuple[NodeId, list[int], list[int]]]:
+        """Return each node with its partitions, and with those of which it is the first reader. Both are sorted."""
+        if not self._shares:
+            named: dict[NodeId, list[int]] = {}
+            for readers, partitions in self.groups.items():
+                named.setdefault(readers[0], []).extend(partitions)
+            for node, share in shares_of(self.groups).items():
+                self._shares.append((node, sorted(share), sorted(named.get(node, []))))
+        return self._shares
+
+
 class Walk:
     """The state of one command that goes through partitions."""
 
     __slots__ = (
-        "_asks_fallback",
         "_avoided",
         "_failures",
         "_kind",
@@ -122,8 +151,6 @@ class Walk:
         """Whether it is still worth asking for ranges of partitions."""
         self._prompt: frozenset[NodeId] = frozenset()
         """The nodes that were no suspects when the readers were last chosen."""
-        self._asks_fallback = False
-        """Whether any of those readers is a fallback."""
         self._partner: NodeId | None = None
         """The first other node that was chosen. It is preferred to equal ones, so that a round needs fewer RPCs."""
 
@@ -135,49 +162,69 @@ class Walk:
         Also returns whether any reader has an earlier release. Then all have to be asked by its calls, which only
         primaries answer.
         """
+        choice = self._choice(partitions)
+        return choice.groups, choice.is_mixed
+
+    def _choice(self, partitions: Iterable[int]) -> Choice:
+        """Choose readers. A large cluster has a route for almost each partition, so long results are cached."""
         context, by_route = self.context, self._routes_of(partitions)
+        behind, self._prompt = context.live.behind(), context.membership.prompt()
+        name = _cache_name(partitions)
+        if not name or self._avoided:
+            return self._choose_all(by_route, behind)
+        value_of, table = context.membership.application_value, context.coordinator.table
+        told = [(bool(value_of(node, SURVEY)), value_of(node, FORMAT)) for node in table.reachable]
+        # The inputs must include all that `_choose_all` reads. A route never changes its nodes.
+        inputs = (table, by_route, self._quorum, behind, self._prompt, told)
+        self._partner = None
+        choice: Choice = context.cached(f"readers {name}", inputs, partial(self._choose_all, by_route, behind))
+        self._partner = choice.partner
+        return choice
+
+    def _choose_all(self, by_route: dict[Route, list[int]], behind: frozenset[NodeId]) -> Choice:
+        context = self.context
         if unavailable := sum(len(numbers) for route, numbers in by_route.items() if not route.primaries_up):
             raise NoQuorumError(f"no replica of {unavailable} partitions is up; the answer would be incomplete")
         for numbers in by_route.values():
             context.coordinator.reads.check_partition(numbers[0], self._quorum)
-        behind, self._prompt = context.live.behind(), context.membership.prompt()
         chosen = {route: self._choose(route, behind=behind) for route in by_route}
         nodes = {node for readers in chosen.values() for node in readers}
         is_mixed = any(context.membership.application_value(node, FORMAT) is None for node in nodes)
         groups: Groups = {}
-        self._asks_fallback = False
+        asks_fallback = False
         for route, readers in chosen.items():
-            self._asks_fallback = self._asks_fallback or not route.primary_set.issuperset(readers)
+            asks_fallback = asks_fallback or not route.primary_set.issuperset(readers)
             asked = tuple([node for node in readers if node in route.primary_set]) if is_mixed else readers
             groups.setdefault(asked, []).extend(by_route[route])
-        return groups, is_mixed
+        return Choice(groups, is_mixed=is_mixed, asks_fallback=asks_fallback, partner=self._partner)
 
     def _routes_of(self, partitions: Iterable[int]) -> dict[Route, list[int]]:
         """Return the partitions by their routes. The result may be cached, and must not be changed."""
-        context, table = self.context, self.context.coordinator.table
-        found: dict[Route, list[int]]
-        if isinstance(partitions, range):
-            # Only whole databases come as ranges, so the cache has few entries.
-            found = context.cached(
-                f"routes {partitions.start}", (table, partitions), partial(_by_route, table.routes, partitions)
-            )
-        elif isinstance(partitions, list) and len(partitions) > WINDOW_MAX:
-            found = context.cached("routes", (table, partitions.copy()), partial(_by_route, table.routes, partitions))
-        else:
-            found = _by_route(table.routes, partitions)
+        table, name = self.context.coordinator.table, _cache_name(partitions)
+        if not name:
+            return _by_route(table.routes, partitions)
+        inputs = (table, partitions.copy() if isinstance(partitions, list) else partitions)
+        found: dict[Route, list[int]] = self.context.cached(
+            f"routes {name}", inputs, partial(_by_route, table.routes, partitions)
+        )
         return found
+
+    def only_route(self, database: Sequence[int]) -> Route | None:
+        """Return the route of a whole database, if all its partitions have the same."""
+        if not isinstance(database, range):
+            return None
+        routes = self._routes_of(database)
+        return next(iter(routes)) if len(routes) == 1 else None
 
     def span_readers(self, database: Sequence[int]) -> Readers:
         """Return the primaries that can answer for all partitions of a database at once, if there are any.
 
         Raises NoQuorumError.
         """
-        if not self._may_span or self._failures or not isinstance(database, range):
+        if not self._may_span or self._failures or self.only_route(database) is None:
             return ()
-        if len(self._routes_of(database)) != 1:
-            return ()
-        groups, is_mixed = self.groups(database)
-        return next(iter(groups)) if not is_mixed and self._may_sift(groups) else ()
+        choice = self._choice(database)
+        return next(iter(choice.groups)) if self._may_sift(choice) else ()
 
     def _choose(self, route: Route, *, behind: frozenset[NodeId]) -> Readers:
         """Return R nodes. At least one is a primary, because a fallback does not know what it lacks."""
@@ -225,10 +272,31 @@ class Walk:
 
         Returns None if the readers do not agree, or cannot be asked this way. Then go on with `round`.
         """
+        if self.only_route(database) is None:
+            if first_hash or not self._may_span or self._failures:
+                return None
+            return (yield from self._glean(database, partition=partition, limit=min(limit, SKIMMED_ROWS_MAX)))
+        return (
+            yield from self._skim(database, first=partition, end=database[-1] + 1, first_hash=first_hash, limit=limit)
+        )
+
+    def piece_of(
+        self, database: Sequence[int], *, partition: int, first_hash: int, limit: int
+    ) -> Generator[Step, Any, KeysAnswer | None]:
+        """Return a piece of one partition, or None if a reader has failed."""
+        piece = yield from self._skim(database, first=partition, end=partition + 1, first_hash=first_hash, limit=limit)
+        if piece is not None:
+            return piece
+        pieces = yield from self.round({partition: first_hash}, limit=limit)
+        return pieces[0] if pieces else None
+
+    def _skim(
+        self, database: Sequence[int], *, first: int, end: int, first_hash: int, limit: int
+    ) -> Generator[Step, Any, KeysAnswer | None]:
         readers = self.span_readers(database)
         if not readers:
             return None
-        span = Span(self.context.coordinator.table.ring.epoch, partition, database[-1] + 1)
+        span = Span(self.context.coordinator.table.ring.epoch, first, end)
         requests = {
             node: SkimRequest(span, first_hash, limit, self._pattern, self._kind, node == readers[0])
             for node in readers
@@ -244,17 +312,66 @@ class Walk:
         piece: KeysAnswer = answers[readers[0]]
         return piece
 
+    def _glean(self, database: Sequence[int], *, partition: int, limit: int) -> Generator[Step, Any, KeysAnswer | None]:
+        """Do the work of `skim` for partitions that have different readers."""
+        start = bisect_left(database, partition)
+        window = database[start : start + self._gleaned_count(database, limit)]
+        requests = self._glean_requests(database, window=window, limit=limit)
+        if not requests:
+            return None
+        answers = yield from self.ask(listings.GLEAN.to_each(requests, check=_check_gleaned))
+        if len(answers) < len(requests):
+            self._may_span = False
+            return None
+        piece, do_differ = listings.agreed_start(window, _paired(requests, answers), limit=limit)
+        self._may_span = piece is not None and not do_differ
+        if list(requests) == [self.context.me]:
+            # Otherwise, waiting for another node has ended the turn.
+            yield Pause(self.context.turn.now)
+        return piece
+
+    def _gleaned_count(self, database: Sequence[int], rows: int) -> int:
+        """Return how many partitions should have so many rows, judging by this node's copies, or 0 if only a few."""
+        store, first, end = self.context.store, database[0], database[-1] + 1
+        held_count = sum(self.context.coordinator.table.holds[first:end])
+        count = rows * held_count // max(store.key_counts.size_of(range(first, end)), 1)
+        # Some more partitions cost less than another round.
+        return count + count // 4 + 2 if count >= GLEANED_MIN and store.residency.resident else 0
+
+    def _glean_requests(
+        self, database: Sequence[int], *, window: Sequence[int], limit: int
+    ) -> dict[NodeId, GleanRequest]:
+        """Return a request for each reader of a window, or none if they cannot be asked this way."""
+        requests: dict[NodeId, GleanRequest] = {}
+        if not window:
+            return requests
+        try:
+            choice = self._choice(database)
+        except NoQuorumError:
+            # A page of SCAN needs a quorum only for the partitions that it reaches.
+            self._may_span = False
+            return requests
+        if self._may_sift(choice):
+            epoch = self.context.coordinator.table.ring.epoch
+            for node, share, named in choice.shares():
+                if asked := _within(share, window):
+                    requests[node] = GleanRequest(
+                        epoch, asked, limit, self._pattern, self._kind, _within(named, window)
+                    )
+        return requests
+
     def round(self, positions: Mapping[int, int], *, limit: int) -> Generator[Step, Any, list[KeysAnswer]]:
         """Ask for keys from these positions on (partition: first hash). Returns pieces in the order of partitions.
 
         A partition can be missing in the result. Ask for it again in the next round.
         """
         rows = max(1, min(limit, PIECE_ROWS_MAX))
-        groups, is_mixed = self.groups(positions)
+        choice = self._choice(positions)
+        groups, is_mixed = choice.groups, choice.is_mixed
         pieces: list[KeysAnswer] = []
         unsettled = groups
         # After a failure, list at once. Otherwise each "sift" that succeeds would reset the count of failures.
-        if not is_mixed and not self._failures and self._may_sift(groups):
+        if not self._failures and self._may_sift(choice):
             answers = yield from self.ask(self._sift_step(groups, positions, rows))
             pieces, unsettled = _agreed(groups, answers, next(iter(positions), -1))
         if unsettled:
@@ -266,11 +383,11 @@ class Walk:
             yield Pause(self.context.turn.now)
         return pieces
 
-    def _may_sift(self, groups: Groups) -> bool:
+    def _may_sift(self, choice: Choice) -> bool:
         """Return whether all readers know "sift", and are likely to agree. A fallback has only some of the keys."""
-        nodes = {node for readers in groups for node in readers}
-        upgrades = self.context.upgrades
-        return not self._asks_fallback and all(upgrades.is_read_by(node, feature=formats.KEY_DIGESTS) for node in nodes)
+        if choice.is_mixed or choice.asks_fallback:
+            return False
+        return all(self.context.upgrades.is_read_by(node, feature=formats.KEY_DIGESTS) for node in choice.nodes)
 
     def _sift_step(self, groups: Groups, positions: Mapping[int, int], rows: int) -> Rpc:
         """Ask the first reader of each partition for names, and all for digests."""
@@ -364,6 +481,26 @@ class Walk:
         return good
 
 
+def _cache_name(partitions: Iterable[int]) -> str:
+    """Return the name under which facts about these partitions are cached, or nothing if they are not."""
+    if isinstance(partitions, range):
+        # Only whole databases come as ranges, so the cache has few entries.
+        return str(partitions.start)
+    return "of a list" if isinstance(partitions, list) and len(partitions) > WINDOW_MAX else ""
+
+
+def _within(partitions: list[int], window: Sequence[int]) -> list[int]:
+    return partitions[bisect_left(partitions, window[0]) : bisect_right(partitions, window[-1])]
+
+
+def _paired(requests: dict[NodeId, GleanRequest], answers: dict[NodeId, Any]) -> list[tuple[GleanRequest, Gleaned]]:
+    """Return each request with its answer. Raises ClientError if they do not belong together."""
+    for node, asked in requests.items():
+        if len(answers[node].digests) > len(asked.partitions) or not set(asked.named).issuperset(answers[node].keys):
+            raise ClientError(f"node {node[:8]} has listed other partitions than it was asked for")
+    return [(asked, answers[node]) for node, asked in requests.items()]
+
+
 def _declines(answer: bytes | None) -> bool:
     """Return whether a reader does not know an RPC on a range, or would have to wait to answer it."""
     return answer is not None and (answer == UNKNOWN_RPC or answer.startswith(b"-LOADING"))
@@ -426,6 +563,12 @@ def _check_listings(positions: Mapping[int, int], answer: Sequence[Listing]) -> 
             map(is_well_formed, each.identities)
         ):
             raise PeerProtocolError("lists malformed records")
+
+
+def _check_gleaned(answer: Gleaned) -> None:
+    """Raise PeerProtocolError for an impossible answer to GLEAN."""
+    if len(answer.digests) != len(answer.looked_at):
+        raise PeerProtocolError("returns more or fewer digests than partitions")
 
 
 def _check_skimmed(span: Span, first_hash: int, piece: Sifted) -> None:

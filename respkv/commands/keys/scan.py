@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Generator, Iterable, Sequence
 from functools import partial
 from itertools import compress
@@ -64,7 +65,7 @@ def keys(request: Request) -> Steps:
         if piece is None:
             break
         add(piece.keys)
-        index, first_hash = piece.partition - partitions[0] + (piece.next_hash is None), piece.next_hash or 0
+        index, first_hash = bisect_left(partitions, piece.partition) + (piece.next_hash is None), piece.next_hash or 0
     pending = dict.fromkeys(partitions[index:], 0)
     if pending:
         pending[partitions[index]] = first_hash
@@ -145,7 +146,7 @@ def randomkey(request: Request) -> Steps:
     if not weights:
         return request.nil
     (first,) = rng.choices(list(weights), weights=list(weights.values()))
-    if found := (yield from _sample(walk, first, size=weights[first])):
+    if found := (yield from _sample(walk, partitions, first, size=weights[first])):
         return bulk(shown(rng.choice(found)))
     # The keys may be deleted or expired. Then go on through all partitions, in growing steps.
     pending = dict.fromkeys([first, *rng.sample(list(weights), len(weights))], 0)
@@ -157,29 +158,29 @@ def randomkey(request: Request) -> Steps:
 
 
 def _sample_by_own_sizes(walk: Walk, partitions: Sequence[int]) -> Generator[Step, Any, list[bytes]]:
-    """Return some keys of a random partition, if this node is a reader of all and so need not ask for their sizes."""
-    context = walk.context
-    if context.me not in walk.span_readers(partitions) or context.store.residency.has_unread(partitions):
+    """Return some keys of a random partition, if this node is a replica of all and so need not ask for their sizes."""
+    context, route = walk.context, walk.only_route(partitions)
+    if route is None or not route.local_confirms or context.store.residency.has_unread(partitions):
         return []
-    sizes = context.store.key_counts.sizes(partitions)
-    if context.me in context.live.behind() or not any(sizes):
+    sizes = context.store.key_counts.sizes_of(range(partitions[0], partitions[-1] + 1))
+    if not sizes.total or context.me in context.live.behind():
         return []
-    (chosen,) = context.rng.choices(partitions, weights=sizes)
-    return (yield from _sample(walk, chosen, size=sizes[chosen - partitions[0]]))
+    (chosen,) = context.rng.choices(partitions, cum_weights=sizes.cumulative())
+    return (yield from _sample(walk, partitions, chosen, size=sizes.counts[chosen - partitions[0]]))
 
 
-def _sample(walk: Walk, partition: int, *, size: float) -> Generator[Step, Any, list[bytes]]:
+def _sample(walk: Walk, database: Sequence[int], partition: int, *, size: float) -> Generator[Step, Any, list[bytes]]:
     """Return the keys among a few rows at a random place of a partition with about `size` keys."""
     if size <= RANDOM_ROWS:
-        pieces = yield from walk.round({partition: 0}, limit=2 * RANDOM_ROWS)
+        piece = yield from walk.piece_of(database, partition=partition, first_hash=0, limit=2 * RANDOM_ROWS)
         # If tombstones have filled the piece, the keys behind it need a chance as well.
-        if pieces and pieces[0].next_hash is None:
-            return pieces[0].keys
+        if piece and piece.next_hash is None:
+            return piece.keys
     # The random hash may be behind the last key.
     for first_hash in (walk.context.rng.getrandbits(64), 0):
-        pieces = yield from walk.round({partition: first_hash}, limit=RANDOM_ROWS)
-        if pieces and pieces[0].keys:
-            return pieces[0].keys
+        piece = yield from walk.piece_of(database, partition=partition, first_hash=first_hash, limit=RANDOM_ROWS)
+        if piece and piece.keys:
+            return piece.keys
     return []
 
 

@@ -18,6 +18,7 @@ from respkv.background.rows import Rows
 from respkv.commands.cluster.admin import KEY_STATE, KeyState
 from respkv.commands.keys.listings import (
     COUNT,
+    GLEAN,
     LIST,
     PIECE_BYTES_MAX,
     PIECE_ROWS_MAX,
@@ -29,6 +30,7 @@ from respkv.commands.keys.listings import (
     SUM,
     TALLY,
     CountRequest,
+    GleanRequest,
     KeysAnswer,
     Listing,
     ListRequest,
@@ -67,9 +69,13 @@ def _check_search(wanted: ListRequest | ScanRequest | SiftRequest | SkimRequest)
     hashes = [wanted.first_hash] if isinstance(wanted, SkimRequest) else list(map(itemgetter(1), wanted.positions))
     if not _are_below(hashes, HASH_MAX + 1):
         raise PeerProtocolError("a hash of more than 64 bits")
-    if wanted.pattern is not None:
+    _check_pattern(wanted.pattern)
+
+
+def _check_pattern(pattern: bytes | None) -> None:
+    if pattern is not None:
         # Raise the error for an invalid pattern here, and not later, when rows arrive from the tables.
-        matches(wanted.pattern, b"-")
+        matches(pattern, b"-")
 
 
 class Scans:
@@ -84,6 +90,7 @@ class Scans:
             COUNT.served_by(self._key_counts),
             SIFT.served_by(self._sift),
             SKIM.served_by(self._skim),
+            GLEAN.served_by(self._glean),
             TALLY.served_by(self._tally),
             LIST.served_by(self._list),
             KEY_STATE.served_by(self._key),
@@ -125,10 +132,9 @@ class Scans:
         self._check_span(span)
         self._check_counted(partitions)
         is_current = store.update_trees(CHANGES_PER_COUNT) and not any(map(partitions.__contains__, store.trees.spoilt))
-        counts = store.key_counts.sizes(partitions)
+        sizes = store.key_counts.sizes_of(partitions)
         roots_digest = xxh3_64_intdigest(store.trees.roots[span.first : span.end].tobytes()) if is_current else None
-        counts_digest = xxh3_64_intdigest(msgspec.msgpack.encode(counts))
-        request.answer(TALLY.encode_answer(Tally(sum(counts), counts_digest, roots_digest)))
+        request.answer(TALLY.encode_answer(Tally(sizes.total, sizes.digest, roots_digest)))
 
     def _skim(self, request: RpcRequest, wanted: SkimRequest) -> None:
         """Return the names and the digest of a range of partitions, for `commands.keys.partition_walk`."""
@@ -144,6 +150,13 @@ class Scans:
         # The ring may have changed while the tables were read.
         self._check_span(wanted.span)
         return SKIM.encode_answer(piece)
+
+    def _glean(self, request: RpcRequest, wanted: GleanRequest) -> None:
+        """Return the names and digests of many small partitions, for `commands.keys.partition_walk`."""
+        _check_pattern(wanted.pattern)
+        self._check_role(Role(wanted.epoch, []), wanted.partitions)
+        sieve = Sieve(wanted, store=self._local.store, reader=self._local.rows, turn=self._local.turn)
+        request.answer(GLEAN.encode_answer(sieve.whole_partitions(wanted)))
 
     def _sift(self, request: RpcRequest, wanted: SiftRequest) -> None:
         """Return the names and digests of some partitions, for `commands.keys.partition_walk`."""

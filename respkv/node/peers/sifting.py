@@ -1,4 +1,4 @@
-"""Goes through the rows of partitions for the RPCs "sift" and "skim", which SCAN and KEYS send. Pure.
+"""Goes through the rows of partitions for the RPCs "sift", "skim" and "glean", which SCAN and KEYS send. Pure.
 
 This is the replica's side. It filters keys by pattern and type, and returns a digest with which the coordinator sees
 whether the replicas agree (see `commands.keys.listings`).
@@ -11,6 +11,7 @@ with equal digests would give equal answers to "list".
 from __future__ import annotations
 
 from collections.abc import Generator
+from itertools import compress
 from typing import Any
 
 from xxhash import xxh64_intdigest
@@ -21,12 +22,14 @@ from respkv.commands.keys.listings import (
     PIECE_ROWS_MAX,
     SKIMMED_ROWS_MAX,
     WINDOW_MAX,
+    Gleaned,
+    GleanRequest,
     Sifted,
     SiftRequest,
     SkimRequest,
 )
 from respkv.databases import shown
-from respkv.resp.glob import longest_literal, matches
+from respkv.resp.glob import literal_ending, longest_literal, matches
 from respkv.storage.hash_trees import item_hash
 from respkv.storage.store import Store
 from respkv.transport.steps import Step
@@ -37,12 +40,15 @@ from respkv.versions.records import is_visible, kind_of
 class Sieve:
     """Answers one request."""
 
-    def __init__(self, wanted: SiftRequest | SkimRequest, *, store: Store, reader: RowReader, turn: Turn) -> None:
+    def __init__(
+        self, wanted: SiftRequest | SkimRequest | GleanRequest, *, store: Store, reader: RowReader, turn: Turn
+    ) -> None:
         self._store = store
         self._reader = reader
         self._turn = turn
         self._pattern: bytes | None = wanted.pattern
         self._literal = b"" if self._pattern is None else longest_literal(self._pattern)
+        self._ending = b"" if self._pattern is None else literal_ending(self._pattern)
         self._kind: int = wanted.kind
         self._rows_left: int = min(wanted.limit, PIECE_ROWS_MAX)
         self._bytes_left: int = PIECE_BYTES_MAX
@@ -62,7 +68,7 @@ class Sieve:
             self._is_named = partition in named
             self._keys, self._digest, self._looked_at = [], 0, 0
             next_hash: int | None = None
-            if first_hash or not self._add_whole(partition):
+            if first_hash or not self._add_whole(partition, rows_max=self._rows_left):
                 next_hash = yield from self._add_part(partition, first_hash)
             found.append(Sifted(partition, next_hash, self._looked_at, self._keys, self._digest))
         return found
@@ -79,16 +85,46 @@ class Sieve:
         self._is_named = wanted.is_named
         next_hash: int | None = None
         while True:
-            if first_hash or not self._add_whole(partition):
+            if first_hash or not self._add_whole(partition, rows_max=self._rows_left):
                 next_hash = yield from self._add_part(partition, first_hash)
             if next_hash is not None or partition + 1 >= end or self._rows_left <= 0 or self._bytes_left <= 0:
                 return Sifted(partition, next_hash, self._looked_at, self._keys, self._digest)
-            partition, first_hash = partition + 1, 0
+            partition, first_hash = self._next_to_read(partition + 1, end=end), 0
 
-    def _add_whole(self, partition: int) -> bool:
+    def _next_to_read(self, first: int, *, end: int) -> int:
+        """Return the first partition of a range that may have rows, or else its last one."""
+        shards = self._store.shards
+        if shards[first] or not self._store.residency.resident:
+            return first
+        for partition in filter(shards.__getitem__, range(first, end)):
+            return partition
+        return end - 1
+
+    def whole_partitions(self, wanted: GleanRequest) -> Gleaned:
+        """Sift partitions until the limits are reached, or one is too large. This never waits."""
+        if not self._store.residency.resident:
+            return Gleaned([], [], {})
+        partitions: list[int] = wanted.partitions
+        limit: int = min(wanted.limit, SKIMMED_ROWS_MAX)
+        named, count = set(wanted.named), len(partitions)
+        looked_at, digests = [0] * count, [0] * count
+        keys: dict[int, list[bytes]] = {}
+        self._rows_left = limit
+        for index in compress(range(count), map(self._store.shards.__getitem__, partitions)):
+            partition = partitions[index]
+            self._is_named = partition in named
+            self._keys, self._digest, self._looked_at = [], 0, 0
+            if self._rows_left <= 0 or self._bytes_left <= 0 or not self._add_whole(partition, rows_max=limit):
+                return Gleaned(looked_at[:index], digests[:index], keys)
+            looked_at[index], digests[index] = self._looked_at, self._digest
+            if self._keys:
+                keys[partition] = self._keys
+        return Gleaned(looked_at, digests, keys)
+
+    def _add_whole(self, partition: int, *, rows_max: int) -> bool:
         """Sift a partition if it is in memory and within the limit. Then only the keys that are named are sorted."""
         records = self._store.shards[partition]
-        if not self._store.residency.resident or len(records) > min(self._rows_left, PIECE_ROWS_MAX):
+        if not self._store.residency.resident or len(records) > min(rows_max, PIECE_ROWS_MAX):
             return False
         if records:
             flush_stamp, start = self._store.flush_stamps[partition], len(self._keys)
@@ -111,7 +147,9 @@ class Sieve:
         self._looked_at += 1
         self._rows_left -= 1
         pattern = self._pattern
-        if pattern is None or (key.find(self._literal) >= 0 and matches(pattern, shown(key))):
+        if pattern is None or (
+            key.endswith(self._ending) and key.find(self._literal) >= 0 and matches(pattern, shown(key))
+        ):
             # As in the hash trees, the digest does not depend on the order of the rows.
             self._digest ^= item_hash(xxh64_intdigest(key), record)
             self._bytes_left -= len(key)
