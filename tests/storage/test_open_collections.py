@@ -61,6 +61,11 @@ def test_before_format_8_large_collections_stay_in_memory_packed_by_section() ->
     store.residency.bound(1)
     names = [b"%d" % number for number in range(15_000)]
     store.merge_pairs([b"k", collection(STAMP, *names)])
+    # A long record arrives in packed sections.
+    for part in store.open(store.partition(b"k"), b"k").parts.values():
+        for _, section in part.cells.sections():
+            section.open()
+    store.elements.measure_all()
     flush(store)
     open_bytes = store.used_bytes
     for _ in range(100):
