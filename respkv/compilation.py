@@ -41,8 +41,8 @@ _HOT_BY_PACKAGE: Final = {
     "resp": "glob numbers budget replies pipeline writer reader",
     "transport": "codec bounds frames packets steps rpc_methods turn",
     "datatypes.types": "deadlines lists sorted_sets entry_ids streams unions ranking receipt_part fields filters "
-    "consumer_groups",
-    "datatypes.elements": "causal_context cells numbers units packed_units directory sections parts receipts names",
+    "consumer_groups geohash",
+    "datatypes.elements": "causal_context cells numbers units packed_units directory sections runs parts receipts names",
     "datatypes.json": "texts selectors paths cells totals orphans containers tree parts documents",
     "datatypes.kinds": "base strings hashes sets sorted_sets lists streams filters documents hidden table",
     "datatypes": "collection folding packed packed_hashes packed_totals validity",
@@ -73,13 +73,13 @@ _HOT_BY_PACKAGE: Final = {
     "leader": "host reservations script_cache jobs summaries batching runner executor notifications takeovers "
     "internal_names wait_list offers blocked waking",
     "engine": "spec modes client context forwarding catching_up table uses effects monitor pause",
-    "engine.plans": "cross_partition probes blocking script_thread script transaction",
+    "engine.plans": "own_copies cross_partition probes blocking script_thread script transaction",
     "commands": "hashes hash_fields lists sets internal transactions",
     "commands.documents": "drafts basic",
     "commands.keys": "partition_walk pages basic",
     "commands.scripting": "scripts pipelines",
     "commands.shared": "gathering elements expiry options",
-    "commands.sorted_sets": "basic ranges",
+    "commands.sorted_sets": "basic ranges geo geo_searches",
     "commands.streams": "basic reads",
     "commands.strings": "counters basic",
     "node.clients": "script_pipelines schedule offered redirects command_stats shortcuts session transaction dispatch "

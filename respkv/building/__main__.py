@@ -29,6 +29,8 @@ COMPILERS_MAX = 4
 TRAINING_S_MAX = 1800
 FLAGS = ["-fvisibility=hidden", "-fno-plt", "-Wno-all", "-Wno-error", "-Werror=implicit-function-declaration"]
 """Call the functions of other units and of Python directly, and spend no time on warnings about generated code."""
+EXACT_FLAGS = ["-ffp-contract=off"]
+"""Round as Python does. A fused multiply-add, as on arm64, would change the last digits of distances."""
 GCC_FLAGS = ["-ftrack-macro-expansion=0", "--param=ggc-min-heapsize=400000"]
 """Keep no details for messages about macros, and collect the compiler's garbage only above 400 MB."""
 COLD_PREFIX = "cold_"
@@ -96,7 +98,7 @@ def regroup(library: Extension) -> None:
     texts |= {f"{prefix}{at}": PRELUDE + text for at, text in enumerate(units.join(rest, size_max=UNIT_SIZE_MAX))}
     library.sources = [_write(generated[0].with_name(f"{name}.c"), text) for name, text in texts.items()]
     is_gcc = "gcc" in os.environ.get("CC", sysconfig.get_config_var("CC"))
-    library.extra_compile_args = library.extra_compile_args + FLAGS + (GCC_FLAGS if is_gcc else [])
+    library.extra_compile_args = library.extra_compile_args + FLAGS + EXACT_FLAGS + (GCC_FLAGS if is_gcc else [])
 
 
 def join_shims(shims: list[Extension]) -> list[tuple[Extension, list[str]]]:

@@ -62,6 +62,7 @@ LOADS = (
     "PFADD p b#; PFCOUNT p",
     "BF.ADD f a#; BF.EXISTS f b#",
     "SCAN 0 MATCH s* COUNT 30; SCAN 0 COUNT 100",
+    "DBSIZE; RANDOMKEY; INFO; SINTER e e#",
     "PUBLISH channel message#",
     f"JSON.SET j# $ {_DOCUMENT}; JSON.GET j#; JSON.NUMINCRBY j# $.count 1; JSON.GET j# $.tags[0]",
     "; ".join(f"HSET d:{tag}# t 'some words w#' g {tag} n # v {_VECTOR}" for tag in "abc"),
