@@ -11,7 +11,7 @@ from respkv.background import pace
 from respkv.backup import large_rows, range_merge
 from respkv.commands.sorted_sets import slices as range_slices
 from respkv.datatypes import comparison
-from respkv.datatypes.elements import directory, sections
+from respkv.datatypes.elements import directory, runs, sections
 from respkv.repair.anti_entropy import collection_sync, spilled_runs
 from respkv.repair.rebalancing import partition_transfer
 from respkv.search import effort, index, segments
@@ -60,6 +60,8 @@ def drawn_sizes(scenario: Scenario) -> Iterator[None]:
     drawn = [each for each in SMALL if Feature.INDEXES in scenario.features and rng.random() < 0.5]
     drawn += SMALL_MOVES if scenario.stocked and rng.random() < 0.8 else ()
     drawn.append((sections, "CELLS_MAX", scenario.section_cells))
+    if random.Random(f"long values {scenario.seed}").random() < 0.5:
+        drawn.append((runs, "LONG_CELLS_MIN", scenario.section_cells + 1))
     if scenario.slice_members:
         drawn.append((range_slices, "MEMBERS_MAX", scenario.slice_members))
     if scenario.paging is not None:
