@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain, repeat
 from typing import Final
@@ -212,6 +212,20 @@ def _union(sets: list[Cells]) -> list[bytes]:
     return list(dict.fromkeys(chain.from_iterable(sets)))
 
 
+def _walk_union(sets: list[Cells]) -> Iterator[bytes]:
+    """Yield the members of `_union` in its order. Those that only the largest set has are not remembered."""
+    sizes = [len(cells) for cells in sets]
+    largest = sizes.index(max(sizes))
+    is_pending = dict.fromkeys(chain.from_iterable(sets[:largest] + sets[largest + 1 :]), True)
+    for member in chain.from_iterable(sets):
+        if member not in is_pending:
+            yield member
+        elif is_pending[member]:
+            is_pending[member] = False
+            yield member
+    is_pending.clear()  # A compiled generator keeps its variables after its end.
+
+
 def _difference(sets: list[Cells]) -> list[bytes]:
     """Return the members of the first set that no other one has."""
     return sifted(sets[0], sets[1:], is_in=False)
@@ -261,7 +275,13 @@ def sunion(db: Keyspace, words: list[bytes]) -> bytes:
 )
 def sunionstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores the union, the intersection or the difference of sets in a key."""
-    members = _COMBINE[words[0].upper().removesuffix(b"STORE")](_sets(db, words, words[2:]))
+    operation, sets = words[0].upper().removesuffix(b"STORE"), _sets(db, words, words[2:])
+    # The sources are read while the destination is written, so it must not be one of them.
+    if operation == b"SUNION" and any(cells.is_divided and len(cells) for cells in sets) and words[1] not in words[2:]:
+        stored = db.overwrite(words[1], SET_KIND)
+        stored.put_all(zip(_walk_union(sets), repeat(b"")))
+        return integer(len(stored))
+    members = _COMBINE[operation](sets)
     if members:
         db.overwrite(words[1], SET_KIND).put_all(zip(members, repeat(b"")))
     else:

@@ -377,10 +377,10 @@ class Writes:
                 batch.waiting.add(me)
         batch.sequence = turn.next_sequence()
         batch.turn, batch.sent_at, batch.asked_at = turn.number, batch.sent_at or turn.now, turn.came_at()
-        message = frames.pack_message(frames.WRITE, batch.sequence, body)
-        full = self._full_queues(route, body) if len(body) > LONG_BYTES else ()
-        for peer in route.write_peers:
-            if peer not in full:
+        full = self._send_long(route, batch.sequence, body) if len(body) > LONG_BYTES else ()
+        if len(body) <= LONG_BYTES:
+            message = frames.pack_message(frames.WRITE, batch.sequence, body)
+            for peer in route.write_peers:
                 turn.add(peer, message)
         batch.waiting.update(route.write_peers)
         for peer, owners in route.fallback_peers:
@@ -403,10 +403,14 @@ class Writes:
         elif not batch.waiting:
             self._retire(batch)
 
-    def _full_queues(self, route: Route, body: bytes) -> list[NodeId]:
-        """Return the replicas whose queues have no room for a long batch. They count as unreachable for it."""
+    def _send_long(self, route: Route, sequence: int, body: bytes) -> list[NodeId]:
+        """Send a long batch to its replicas. Returns the nodes whose queues are full, which count as unreachable."""
         asked = (*route.write_peers, *(peer for peer, _ in route.fallback_peers))
-        return [peer for peer in asked if not self._turn.fits(peer, body)]
+        full = [peer for peer in asked if not self._turn.fits(peer, body)]
+        for peer in route.write_peers:
+            if peer not in full:
+                self._turn.add_long(peer, frames.WRITE, sequence, body)
+        return full
 
     # --- Answers.
 

@@ -80,6 +80,8 @@ ALIKE: Final = 2
 _NONE: Final = b"\x90"
 _END: Final = 0x90
 """`_NONE` as a number."""
+_LONG_MAP: Final = 0xDF
+"""Begins a MessagePack map of 65,536 items or more."""
 _MAP: Final = 0xDE
 """The MessagePack marker of a map with 16 items or more. The count follows (2 bytes)."""
 _NOTHING: Final = b"\x92\x80\x90"
@@ -335,6 +337,8 @@ def merged(record: bytes, elements: bytes, delta: bytes, *, floor: bytes = NO_FL
         return None
     if is_collection(record) and intervals_count(record) > 1:
         return _merged_among_others(record, elements, delta)
+    if len(delta) > sections.SECTION_BYTES_MAX and _begins_with_many_cells(delta, FIRST_INTERVAL_END):
+        return None  # Decoding it only to count its cells would take five times its size.
     changed, gone = take_body(delta)
     expiry = delta[EXPIRY_AT:INTERVALS_COUNT_AT]
     if not record:
@@ -402,9 +406,12 @@ def _merged_among_others(record: bytes, elements: bytes, delta: bytes) -> bytes 
     return b"%b%b%b%b%b" % (version, header, delta[:STAMP_BYTES], rest, now)
 
 
-def _begins_with_many_cells(elements: bytes) -> bool:
+def _begins_with_many_cells(packed: bytes, body_at: int = 0) -> bool:
     """Return whether the first type has too many cells for `_are_small`. Decoding them to find out takes long."""
-    return len(elements) > 5 and elements[3] == _MAP and (elements[4] << 8 | elements[5]) > SMALL_CELLS_MAX
+    at = body_at + 3
+    if len(packed) <= at + 2:
+        return False
+    return (packed[at + 1] << 8 | packed[at + 2]) > SMALL_CELLS_MAX if packed[at] == _MAP else packed[at] == _LONG_MAP
 
 
 def _are_small(parts: dict[int, Any]) -> bool:

@@ -24,7 +24,7 @@ from respkv.transport import bounds
 from respkv.transport.bounds import LONG_BYTES
 from respkv.transport.duplicate_ids import DuplicateIds, Process
 from respkv.transport.handshake import NONCE_BYTES, Listener
-from respkv.transport.packets import PacketReader, cut
+from respkv.transport.packets import PACKET_BYTES_MAX, LazyPacket, PacketReader, cut, cut_lazily
 
 PEER_READ_BYTES: Final = 262144
 PEER_READS_PER_TURN: Final = 4
@@ -186,7 +186,7 @@ class OutgoingLink(Channel):
         self._peers = peers
         self.peer = peer
         self.closed = trio.Event()
-        self._queue: deque[bytes | memoryview] = deque()
+        self._queue: deque[bytes | memoryview | LazyPacket] = deque()
         self.queued_bytes = 0
         self._told_bytes = 0
         self._control_count = 0
@@ -234,14 +234,19 @@ class OutgoingLink(Channel):
 
     def send(self, frame: bytes) -> None:
         """Send a frame, and queue what the socket does not accept."""
-        packets = cut(frame)
         self._peers.sockets.node.statistics.peer_output_bytes += len(frame)
-        if self._queue or len(packets) > 1:
-            self._queue.extend(packets)
-            self.queued_bytes += sum(map(len, packets))
-            self._send_pending()
-            return
-        self._send_now(packets[0])
+        if len(frame) > PACKET_BYTES_MAX:
+            for lazy in cut_lazily(frame):
+                self._queue.append(lazy)
+                self.queued_bytes += lazy.size_bytes()
+        else:
+            packet = cut(frame)[0]
+            if not self._queue:
+                self._send_now(packet)
+                return
+            self._queue.append(packet)
+            self.queued_bytes += len(packet)
+        self._send_pending()
 
     def send_control(self, frame: bytes) -> None:
         """Send a frame before the waiting data, but after earlier control frames and the packet that is partly sent."""
@@ -275,6 +280,9 @@ class OutgoingLink(Channel):
         queue = self._queue
         while queue and not self._is_held:
             packet = queue[0]
+            if isinstance(packet, LazyPacket):
+                packet = packet.pack()
+                queue[0] = packet
             try:
                 sent = self.socket.send(packet)
             except BlockingIOError:

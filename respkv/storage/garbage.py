@@ -61,6 +61,11 @@ class Garbage:
         self._parts = [part for part in self._parts if part not in parts]
         collection.shed = [part for part in collection.shed if part not in parts]
 
+    def clear(self) -> None:
+        """Free everything at once."""
+        self._dictionaries.clear()
+        self._parts.clear()
+
     def is_empty(self) -> bool:
         return not self._parts and not self._dictionaries
 

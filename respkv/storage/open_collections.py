@@ -121,6 +121,11 @@ class OpenCollections:
         self._used.clear()
         self._unmeasured_caches.clear()
 
+    def abandon(self) -> None:
+        """Free all collections of a scratch store that is not used any more, including the deleted ones."""
+        self._open.clear()
+        self._garbage.clear()
+
     def hold_root(self, key: bytes, root: bytes) -> None:
         """Open and add a large collection, given its root row from the tables."""
         self.stored.note_root(key)

@@ -77,10 +77,33 @@ def pack_message(kind: int, sequence: int, body: bytes) -> bytes:
     return writer.getvalue()
 
 
-def joined(packed: list[bytes]) -> Iterator[bytes]:
-    """Join packed messages into frames of at most `MESSAGE_BYTES_MAX`, unless a single message is longer."""
-    for part in parts(list(map(len, packed)), bytes_max=MESSAGE_BYTES_MAX):
-        yield b"".join(packed[part.start : part.stop])
+def message_header(kind: int, sequence: int, body: bytes) -> bytes:
+    """Return what `pack_message` puts before the body."""
+    writer = BytesWriter()
+    writer.append(kind)
+    write_u32_be(writer, len(body))
+    write_u32_be(writer, sequence)
+    return writer.getvalue()
+
+
+def grouped(pieces: list[bytes]) -> list[list[bytes]]:
+    """Divide messages among frames of at most `MESSAGE_BYTES_MAX`, unless a single message is longer.
+
+    A message is one piece, or a `message_header` and then its body. These two stay together.
+    """
+    starts: list[int] = []
+    lengths: list[int] = []
+    is_body = False
+    for index, piece in enumerate(pieces):
+        if is_body:
+            lengths[-1] += len(piece)
+            is_body = False
+        else:
+            starts.append(index)
+            lengths.append(len(piece))
+            is_body = len(piece) == MESSAGE_HEADER_BYTES and int(read_u32_be(piece, 1)) > 0
+    starts.append(len(pieces))
+    return [pieces[starts[part.start] : starts[part.stop]] for part in parts(lengths, bytes_max=MESSAGE_BYTES_MAX)]
 
 
 def parts(lengths: list[int], *, bytes_max: int) -> list[range]:

@@ -30,12 +30,30 @@ def cut(frame: bytes, *, control: bool = False) -> list[bytes]:
     length = len(frame)
     if length <= PACKET_BYTES_MAX:
         return [_header(length, flags=channel) + frame]
-    pieces = []
-    for start in range(0, length, PACKET_BYTES_MAX):
-        piece = frame[start : start + PACKET_BYTES_MAX]
-        more = _MORE if start + PACKET_BYTES_MAX < length else 0
-        pieces.append(_header(len(piece), flags=channel | more) + piece)
-    return pieces
+    return [packet.pack() for packet in cut_lazily(frame, control=control)]
+
+
+class LazyPacket:
+    """A packet of a long frame whose bytes are copied only when it is sent. So several links can share the frame."""
+
+    __slots__ = ("_flags", "_frame", "_start", "_stop")
+
+    def __init__(self, frame: bytes, start: int, *, control: bool) -> None:
+        self._frame = frame
+        self._start = start
+        self._stop = min(start + PACKET_BYTES_MAX, len(frame))
+        self._flags = (_CONTROL if control else 0) | (_MORE if self._stop < len(frame) else 0)
+
+    def size_bytes(self) -> int:
+        return _HEADER_BYTES + self._stop - self._start
+
+    def pack(self) -> bytes:
+        return _header(self._stop - self._start, flags=self._flags) + self._frame[self._start : self._stop]
+
+
+def cut_lazily(frame: bytes, *, control: bool = False) -> list[LazyPacket]:
+    """Like `cut`, without copying the frame. It must not be empty."""
+    return [LazyPacket(frame, start, control=control) for start in range(0, len(frame), PACKET_BYTES_MAX)]
 
 
 class PacketReader:

@@ -9,7 +9,7 @@ from typing import Final
 from respkv.config.settings import Settings
 from respkv.ids import NodeId
 from respkv.transport import bounds
-from respkv.transport.frames import pack_message
+from respkv.transport.frames import message_header, pack_message
 from respkv.transport.saved_file import SavedFile
 
 SEQUENCE_MODULUS: Final = 1 << 32
@@ -53,7 +53,7 @@ class Turn:
         self.number = 0
         self.log: list[tuple[int, bytes]] = []
         self.messages: dict[NodeId, list[bytes]] = {}
-        """The packed messages of this turn's frame to each peer."""
+        """The packed messages of this turn's frame to each peer. One from `add_long` takes two items."""
         self.control: list[tuple[NodeId, bytes]] = []
         """(peer, payload) of the gossip that overtakes the data which waits for that peer."""
         self.backlog: dict[NodeId, int] = {}
@@ -90,11 +90,19 @@ class Turn:
     def post(self, peer: NodeId, kind: int, sequence: int, body: bytes) -> None:
         """Add a message to this turn's frame to a peer. The frame does not wait for the answer to the last one."""
         self.urgent.add(peer)
-        self.add(peer, pack_message(kind, sequence, body))
+        if len(body) > bounds.LONG_BYTES:
+            self.add_long(peer, kind, sequence, body)
+        else:
+            self.add(peer, pack_message(kind, sequence, body))
 
     def add(self, peer: NodeId, message: bytes) -> None:
         """Add a packed message to the next frame to a peer."""
         self.messages.setdefault(peer, []).append(message)
+
+    def add_long(self, peer: NodeId, kind: int, sequence: int, body: bytes) -> None:
+        """Like `add`, but the body is not copied until the frame is built."""
+        self.add(peer, message_header(kind, sequence, body))
+        self.add(peer, body)
 
     def drop(self, peer: NodeId) -> None:
         """Forget what was to be sent to a peer, because the link is closed."""

@@ -150,3 +150,14 @@ def test_a_scan_finds_all_that_stays_although_the_leader_changes(name: str) -> N
     assert set(found.values()) == {1}
     assert calls > 10
     assert decoded(leaders[0](name, "k", 2**64 - 1)) == [b"0", []]
+
+
+@pytest.mark.parametrize("sources", ["b", "a b c", "b c b a", "none c b", "b a stored"])
+def test_a_stored_union_of_large_sets_has_each_member_once(sources: str) -> None:
+    leader, sets = Leader(), {"a": range(300), "b": range(200, 1000), "c": range(0, 1200, 7), "stored": range(-400, 9)}
+    for name, members in sets.items():
+        leader("SADD", name, *members)
+    expected = sorted({each for name in sources.split() for each in sets.get(name, ())})
+    assert decoded(leader("SUNIONSTORE", "stored", *sources.split())) == len(expected)
+    leader.end_turn()
+    assert sorted(map(int, decoded(leader("SMEMBERS", "stored")))) == expected

@@ -474,10 +474,9 @@ class Lab(Bench):
                 self.out.append(f"log hints {owner[0]} {show_pairs(pairs)}".rstrip())
         sent: dict[str, str] = {}
         for peer, messages in self.turn.messages.items():
-            for message in messages:
-                for found in frames.messages(bytes(frames.HEADER_BYTES) + message):
-                    text = self._describe_message(*found)
-                    sent[text] = sent.get(text, "") + peer[0]
+            for found in frames.messages(bytes(frames.HEADER_BYTES) + b"".join(messages)):
+                text = self._describe_message(*found)
+                sent[text] = sent.get(text, "") + peer[0]
         self.out += [f"-> {peers} {text}" for text, peers in sent.items()]
         self.turn.messages.clear()
         for token, wanted in self.load_queue.requests:

@@ -13,6 +13,7 @@ from respkv.datatypes.elements import directory, runs, sections
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import take_body
 from respkv.datatypes.kinds.table import KINDS
+from respkv.datatypes.packed import merged
 from respkv.datatypes.types import ranking, sorted_sets
 from respkv.datatypes.types.sorted_sets import SortedSet, pack_score
 from respkv.datatypes.validity import is_well_formed
@@ -120,3 +121,15 @@ def test_a_replica_keeps_a_long_value_packed(kind: int, monkeypatch: pytest.Monk
         tracemalloc.stop()
     assert contents(replica) == (identity(record), take_body(record))
     assert peak_bytes < 3 * len(record)
+
+
+@pytest.mark.parametrize("count", [10_000, pytest.param(1 << 16, marks=pytest.mark.slow)])
+def test_the_merge_of_packed_records_declines_a_long_delta_without_decoding_it(count: int) -> None:
+    record = numbered(SET, count)
+    tracemalloc.start()
+    try:
+        assert merged(b"", b"", record) is None
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 2 * len(record)

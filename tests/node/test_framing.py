@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import tracemalloc
 
 import pytest
 
@@ -10,6 +11,7 @@ from respkv.ids import NodeId
 from respkv.node.peers.frame_handlers import FIRST_LINK_S, FRAME_HELD_S, Framing
 from respkv.node.turns import Departures
 from respkv.transport import frames
+from respkv.transport.bounds import MESSAGE_BYTES_MAX
 from respkv.transport.turn import Turn
 
 PEER = NodeId("p" * 40)
@@ -81,3 +83,27 @@ def test_a_node_that_is_back_keeps_its_answers_until_it_has_a_link(now, is_kept)
     assert sender.sends(now) == ([], math.inf)
     sender.links.add(PEER)
     assert sender.sends(now + 0.1)[0] == [message] * is_kept
+
+
+def test_peers_with_the_same_long_message_share_one_copy() -> None:
+    sender, body, out = Sender(), bytes(8 << 20), Departures()
+    sequences = {NodeId(letter * 40): 2 if letter == "b" else 1 for letter in "abcde"}
+    tracemalloc.start()
+    try:
+        for peer, sequence in sequences.items():
+            sender.turn.post(peer, frames.WRITE, sequence, body)
+        sender.framing.frame(out, HEADER, set(sequences))
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 3 * len(body)
+    assert [peer for peer, _ in out.frames] == list(sequences)
+    assert all(frame == HEADER + frames.pack_message(frames.WRITE, sequences[peer], body) for peer, frame in out.frames)
+
+
+def test_a_long_body_stays_in_the_frame_of_its_header() -> None:
+    sender = Sender()
+    for size in (0, MESSAGE_BYTES_MAX, 0, 1 << 20, 3):
+        sender.turn.post(PEER, frames.RESULT, 1, bytes(size))
+    sizes = [[len(body) for _, _, body in frames.messages(HEADER + sent)] for sent in sender.sends(1.0)[0]]
+    assert sizes == [[0], [MESSAGE_BYTES_MAX], [0, 1 << 20, 3]]

@@ -66,11 +66,10 @@ class Holder:
     def sent(self) -> list[tuple[str, int, dict[bytes, bytes]]]:
         found = []
         for owner, sections in self.turn.messages.items():
-            for section in sections:
-                for kind, sequence, body in frames.messages(bytes(frames.HEADER_BYTES) + section):
-                    assert kind == frames.REPAIR
-                    flat = msgspec.msgpack.decode(body, type=list[bytes])
-                    found.append((owner, sequence, dict(zip(flat[::2], flat[1::2], strict=True))))
+            for kind, sequence, body in frames.messages(bytes(frames.HEADER_BYTES) + b"".join(sections)):
+                assert kind == frames.REPAIR
+                flat = msgspec.msgpack.decode(body, type=list[bytes])
+                found.append((owner, sequence, dict(zip(flat[::2], flat[1::2], strict=True))))
         self.turn.messages.clear()
         return found
 

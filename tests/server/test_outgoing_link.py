@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
+import tracemalloc
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
@@ -74,6 +75,19 @@ def test_gossip_arrives_whole_and_in_its_order(data: list[bytes]) -> None:
         assert [frame for frame in frames if frame != DATA] == GOSSIP
         assert frames[-1] == (DATA if data else GOSSIP[-1])
         assert peers.links == {link.peer: link}
+        peers.sockets.close()
+
+
+def test_a_long_frame_waits_without_a_copy() -> None:
+    with linked() as (peers, link, _theirs):
+        frame = bytes(32 << 20)
+        tracemalloc.start()
+        try:
+            link.send(frame)
+            peak_bytes = tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
+        assert peak_bytes < len(frame) // 2 < link.queued_bytes
         peers.sockets.close()
 
 

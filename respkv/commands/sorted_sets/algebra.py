@@ -7,17 +7,18 @@ difference its first one. Their members are looked up in the other keys, which m
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import repeat
 from typing import Final
 
 from respkv.commands.shared.elements import common_names, elements_of
 from respkv.commands.shared.gathering import check_several
 from respkv.commands.shared.options import options_in, parse_choice
-from respkv.commands.sorted_sets.basic import Scored, scored, store
+from respkv.commands.sorted_sets.basic import scored
 from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.kinds.sets import SET_KIND
 from respkv.datatypes.kinds.sorted_sets import SORTED_SET_KIND
-from respkv.datatypes.types.sorted_sets import SortedSet
+from respkv.datatypes.types.sorted_sets import SortedSet, pack_score
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import READ, WRITE
 from respkv.errors import ClientError, SyntaxProblemError
@@ -102,8 +103,8 @@ def _part_of(db: Keyspace, key: bytes) -> Part:
     return elements_of(db, key, SET_KIND) if db.kind(key) == SET else elements_of(db, key, SORTED_SET_KIND)
 
 
-def _scores(part: Part) -> Scores:
-    return part.scores() if isinstance(part, SortedSet) else dict.fromkeys(part.cells, 1.0)
+def _scores(part: Part) -> Iterator[tuple[bytes, float]]:
+    return part.walk_scores() if isinstance(part, SortedSet) else zip(part.cells, repeat(1.0))
 
 
 def _score(part: Part, name: bytes) -> float | None:
@@ -115,7 +116,7 @@ def _score(part: Part, name: bytes) -> float | None:
 def _union(sources: _Sources) -> Scores:
     found: Scores = {}
     for part, weight in sources.by_size():
-        for name, score in _scores(part).items():
+        for name, score in _scores(part):
             weighted = _number(score * weight)
             found[name] = sources.aggregate(found[name], weighted) if name in found else weighted
     return found
@@ -123,7 +124,7 @@ def _union(sources: _Sources) -> Scores:
 
 def _intersection(sources: _Sources) -> Scores:
     (smallest, first_weight), *others = sources.by_size()
-    totals = {name: _number(score * first_weight) for name, score in _scores(smallest).items()}
+    totals = {name: _number(score * first_weight) for name, score in _scores(smallest)}
     for part, weight in others:
         totals = {
             name: sources.aggregate(total, score * weight)
@@ -135,7 +136,7 @@ def _intersection(sources: _Sources) -> Scores:
 
 def _difference(sources: _Sources) -> Scores:
     first, *others = sources.parts
-    found = _scores(first)
+    found = dict(_scores(first))
     for part in others:
         found = {name: score for name, score in found.items() if name not in part.cells}
     return found
@@ -144,10 +145,20 @@ def _difference(sources: _Sources) -> Scores:
 _COMBINE: Final = {b"ZUNION": _union, b"ZINTER": _intersection, b"ZDIFF": _difference}
 
 
-def _combined(sources: _Sources) -> list[Scored]:
-    scored = [(score, name) for name, score in _COMBINE[sources.operation](sources).items()]
-    PULSE.announce(len(scored))
-    return sorted(scored)
+def _ranked(scores: Scores) -> list[bytes]:
+    """Return the members in the order of a sorted set. Two stable sorts need no tuple for each member."""
+    PULSE.announce(len(scores))
+    names = sorted(scores)
+    PULSE.announce(len(scores))
+    names.sort(key=scores.__getitem__)
+    return names
+
+
+def _drained(scores: Scores) -> Iterator[tuple[bytes, bytes]]:
+    """Yield each member with its packed score. Then empty `scores`, to free it before the ranking is built."""
+    for name in _ranked(scores):
+        yield name, pack_score(scores[name])
+    scores.clear()
 
 
 @key_command(
@@ -170,8 +181,9 @@ def _combined(sources: _Sources) -> list[Scored]:
 def zunion(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the union, the intersection or the difference of sorted sets."""
     sources = _Sources(db, words)
-    found = _combined(sources)
-    return scored(found, db.resp) if sources.is_scored else bulks([name for _, name in found])
+    scores = _COMBINE[sources.operation](sources)
+    names = _ranked(scores)
+    return scored([(scores[name], name) for name in names], db.resp) if sources.is_scored else bulks(names)
 
 
 @write_command(
@@ -206,7 +218,14 @@ def zunion(db: Keyspace, words: list[bytes]) -> bytes:
 )
 def zunionstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores the union, the intersection or the difference of sorted sets in a key."""
-    return store(db, words[1], _combined(_Sources(db, words)))
+    sources = _Sources(db, words)
+    scores = _COMBINE[sources.operation](sources)
+    count = len(scores)
+    if count:
+        db.overwrite(words[1], SORTED_SET_KIND).put_all(_drained(scores))
+    else:
+        db.delete(words[1])
+    return integer(count)
 
 
 @key_command(

@@ -248,6 +248,11 @@ class SortedSet(Part):
     def scores(self) -> dict[bytes, float]:
         return {name: score_of(self.counted(name, cell)) for name, cell in self.cells.items()}
 
+    def walk_scores(self) -> Iterator[tuple[bytes, float]]:
+        """Yield the items of `scores` without gathering them."""
+        for name, cell in self.cells.items():
+            yield name, score_of(self.counted(name, cell))
+
     def build_order(self) -> None:
         self.ranking()
 

@@ -73,7 +73,9 @@ def run_across(request: Request, command: Command) -> Steps:
         while True:
             reply, scratch = yield from _run_on_copies(request, command, fetched, keys=keys, sources=sources)
             _check_room(request, command, scratch)
-            created = yield from _write_back(scratch, fetched.records)
+            changes = scratch.take_changes()
+            scratch.drop_collections()
+            created = yield from _write_back(changes, fetched.records, scratch.db.now_ms)
             if created is None:
                 request.context.notifications.publish(scratch.db.events)
                 return reply
@@ -223,18 +225,23 @@ def _check_room(request: Request, command: Command, scratch: Scratch) -> None:
         raise elements.why_full()
 
 
-def _write_back(scratch: Scratch, records: dict[bytes, bytes]) -> Generator[Step, Any, bytes | None]:
-    """Write what a command has changed.
+def _write_back(
+    changes: dict[bytes, bytes | None], records: dict[bytes, bytes], now_ms: int
+) -> Generator[Step, Any, bytes | None]:
+    """Write what a command has changed. This uses up `changes`.
 
     If another client has created one of these keys meanwhile, stop and return that key.
     """
-    changes, now_ms = scratch.take_changes(), scratch.db.now_ms
     written = {key: record for key, record in changes.items() if record is not None}
     existed = {key: b"1" if is_visible(records.get(key, b""), now_ms) else b"0" for key in written}
     replies = yield from lead_or_raise([[INSIDE, key, PUT, key, written[key], existed[key]] for key in written])
     if ZERO in replies:
         return list(written)[replies.index(ZERO)]
-    yield from lead_or_raise([[INSIDE, key, REMOVE, key, records[key]] for key in changes if key not in written])
+    removed = [key for key in changes if key not in written]
+    # The written records may be long, and so may those that are sent next.
+    changes.clear()
+    written.clear()
+    yield from lead_or_raise([[INSIDE, key, REMOVE, key, records[key]] for key in removed])
     return None
 
 

@@ -57,6 +57,10 @@ class Scratch:
         db = self.db
         return {key: db.whole(key) if db.exists(key) else None for key in dict.fromkeys(db.take()[::2])}
 
+    def drop_collections(self) -> None:
+        """Free the open collections, which may be large. No key can be used afterwards."""
+        self._store.elements.abandon()
+
     def read(self, request: Request, command: Command, records: dict[bytes, bytes]) -> bytes:
         """Run a command that changes nothing on these records only. They are neither copied nor kept."""
         assert command.run is not None

@@ -32,7 +32,7 @@ from respkv.pulse import PULSE
 from respkv.regions.entrance import Entrance
 from respkv.repair.hints.handoff import Handoff
 from respkv.transport import codec, frames
-from respkv.transport.bounds import MESSAGE_BYTES_MAX, bytes_in
+from respkv.transport.bounds import LONG_BYTES, bytes_in
 from respkv.transport.turn import Turn
 from respkv.versions.clock import highest_credible, milliseconds
 
@@ -247,6 +247,7 @@ class Framing:
         turn, unanswered = self._turn, self.unanswered
         held: list[NodeId] = []
         unlinked: list[NodeId] = []
+        built: dict[NodeId, list[bytes]] | None = None
         for peer, messages in turn.messages.items():
             if peer not in links:
                 if turn.now < self._keeps_until:
@@ -260,27 +261,38 @@ class Framing:
                 continue
             if peer not in turn.urgent:
                 unanswered[peer] = turn.now
-            if len(messages) == 1 and len(messages[0]) <= MESSAGE_BYTES_MAX:
+            if len(messages) == 1 and len(messages[0]) <= LONG_BYTES:
                 out.frames.append((peer, header + messages[0]))
-            elif bytes_in(messages) <= MESSAGE_BYTES_MAX:
+            elif bytes_in(messages) <= LONG_BYTES:
                 out.frames.append((peer, b"".join([header, *messages])))
             else:
-                out.frames += [(peer, header + part) for part in self._parts(peer, messages)]
+                built = built or {}
+                built[peer] = self._long_frames(peer, header, built)
+                out.frames += [(peer, frame) for frame in built[peer]]
         turn.framed(held=held + unlinked if unlinked else held)
         self.held_until = math.inf
         for peer in held:
             self.held_until = min(self.held_until, unanswered[peer] + FRAME_HELD_S)
 
-    def _parts(self, peer: NodeId, messages: list[bytes]) -> Iterator[bytes]:
+    def _long_frames(self, peer: NodeId, header: bytes, built: dict[NodeId, list[bytes]]) -> list[bytes]:
+        """Return the frames for a peer. It shares those that were `built` for another one with the same messages."""
+        messages = self._turn.messages
+        for other, shared in built.items():
+            if messages[other] == messages[peer]:
+                return shared
+        return [b"".join([header, *part]) for part in self._parts(peer, messages[peer])]
+
+    def _parts(self, peer: NodeId, messages: list[bytes]) -> Iterator[list[bytes]]:
         """Divide messages into frames.
 
         A message that the peer would refuse is dropped, because it would break the link.
         """
         size_max = self._turn.frame_bytes_max - frames.HEADER_BYTES
-        for part in frames.joined(messages):
-            if len(part) <= size_max:
+        for part in frames.grouped(messages):
+            size = bytes_in(part)
+            if size <= size_max:
                 yield part
             else:
                 self._turn.events.append(
-                    ("warning", f"dropped a message of {len(part)} bytes to {peer[:8]}: it does not fit into a frame")
+                    ("warning", f"dropped a message of {size} bytes to {peer[:8]}: it does not fit into a frame")
                 )
