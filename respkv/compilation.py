@@ -42,7 +42,8 @@ _HOT_BY_PACKAGE: Final = {
     "transport": "codec bounds frames packets steps rpc_methods turn",
     "datatypes.types": "deadlines lists sorted_sets entry_ids streams unions ranking receipt_part fields filters "
     "consumer_groups geohash",
-    "datatypes.elements": "causal_context cells numbers units packed_units directory sections runs parts receipts names",
+    "datatypes.elements": "causal_context cells numbers units packed_units directory sections runs parts "
+    "receipts names",
     "datatypes.json": "texts selectors paths cells totals orphans containers tree parts documents",
     "datatypes.kinds": "base strings hashes sets sorted_sets lists streams filters documents hidden table",
     "datatypes": "collection folding packed packed_hashes packed_totals validity",
