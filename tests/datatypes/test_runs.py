@@ -18,7 +18,7 @@ from respkv.datatypes.types import ranking, sorted_sets
 from respkv.datatypes.types.sorted_sets import SortedSet, pack_score
 from respkv.datatypes.validity import is_well_formed
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, identity, stamped
-from tests.datatypes.test_bulk_load import LEADERS, History
+from tests.datatypes.replacements import LEADERS, History
 
 NEVER_LONG = 1 << 40
 each_kind = pytest.mark.parametrize("kind", [SET, SORTED_SET, HASH, LIST], ids=["set", "sorted set", "hash", "list"])

@@ -14,9 +14,9 @@ from respkv.engine.plans import excerpts
 from respkv.engine.table import INTERNAL
 from respkv.keyspace.limits import TOO_LARGE
 from respkv.leader.internal_names import EXCERPT, FETCH, RELEASE, RESERVE
-from tests.engine.test_own_copies import Counting
 from tests.simulation.scene import Scene
 from tests.support.harness import Connection, World
+from tests.support.wiretap import Counting
 
 COUNT = 1000
 FEW_BYTES = 12_000

@@ -12,7 +12,8 @@ from respkv.engine.plans.own_copies import is_later
 from respkv.engine.table import INTERNAL
 from respkv.keyspace import limits
 from respkv.leader.internal_names import FETCH, RELEASE, RESERVE
-from tests.support.harness import Connection, World
+from tests.support.harness import Connection
+from tests.support.wiretap import Counting
 
 COUNT = 1000
 FEW_BYTES = 5000
@@ -26,16 +27,6 @@ EXPECTED = {
     "ZDIFFSTORE out 2 few ranked": 1,
     "ZRANGESTORE out ranked 5 7": 3,
 }
-
-
-class Counting(World):
-    """Counts the bytes between its nodes."""
-
-    sent_bytes = 0
-
-    def deliver(self, source: str, target: str, frame: bytes) -> None:
-        self.sent_bytes += len(frame)
-        super().deliver(source, target, frame)
 
 
 def filled(count: int = 3) -> tuple[Counting, Connection]:

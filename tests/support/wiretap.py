@@ -29,3 +29,13 @@ class TappedWorld(World):
 
     def bodies(self, kind: int) -> list[bytes]:
         return [body for _, _, its_kind, body in self.messages if its_kind == kind]
+
+
+class Counting(World):
+    """Counts the bytes between its nodes."""
+
+    sent_bytes = 0
+
+    def deliver(self, source: str, target: str, frame: bytes) -> None:
+        self.sent_bytes += len(frame)
+        super().deliver(source, target, frame)
