@@ -22,7 +22,7 @@ from respkv.building import units
 from respkv.compilation import SWITCH, WARNING_FILE
 
 GROUP = "respkv_hot"
-HOT_SIZE_MAX = 18_000_000
+HOT_SIZE_MAX = 24_000_000
 """So many characters of C are optimized. This also bounds the memory of the C compiler."""
 UNIT_SIZE_MAX = 4_000_000
 COMPILERS_MAX = 4

@@ -1,12 +1,11 @@
 """Profile typical commands and some seeds on a simulated cluster, to learn which functions are worth optimizing.
 
-The profile counts calls and not time, so it does not depend on how busy the machine is. It only affects speed: a
+The profile counts lines and not time, so it does not depend on how busy the machine is. It only affects speed: a
 function that the training misses is still compiled.
 """
 
 from __future__ import annotations
 
-import cProfile
 import gc
 import hashlib
 import json
@@ -16,7 +15,8 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from types import CodeType
+from types import CodeType, FrameType
+from typing import Any
 
 import hiredis
 
@@ -42,6 +42,7 @@ PREPARATION = (
 )
 LOADS = (
     "SET s# value; GET s#; GET absent#; SET t# value EX 100; MGET s# t#; MSET s# a t# b; PING",
+    "MGET " + " ".join(f"1{number}" for number in range(20)),
     f"SET k# {'v' * 40_000}; GET k#; EXISTS k#; EXPIRE k# 100; PTTL k#; DEL k#",
     "INCR c#; PEXPIRE c# 9000; SET l# a NX PX 900; GETDEL l#; SETBIT b# 9 1; BITCOUNT b#; PFADD p a#",
     "HSET h# a 1 b 2 c 3; HSET h# b 4; HGET h# a; HGETALL h#; HINCRBY h# a 1; HSET h f# 1; HGET h f#",
@@ -189,14 +190,40 @@ def _phases() -> Iterator[Callable[[], object]]:
         yield partial(play, with_paging(scenario))
 
 
+class _LineCounter:
+    """Counts the lines that one function executes. Calls alone would miss a long loop over bytes."""
+
+    def __init__(self, code: CodeType) -> None:
+        self.code = code
+        self.count = 0
+        self.tracer = self._trace if Path(code.co_filename).is_relative_to(PACKAGE) else None
+
+    def _trace(self, _frame: FrameType, _event: str, _argument: object) -> Any:
+        self.count += 1
+        return self.tracer
+
+
 def profile(phase: Callable[[], object]) -> list[Heat]:
-    """Return the share that each function of the package has in the work of a phase: its calls, and those it makes."""
-    with cProfile.Profile() as profiler:
+    """Return the share that each function of the package has in the lines that a phase executes."""
+    counters: dict[int, _LineCounter] = {}
+
+    def on_call(frame: FrameType, _event: str, _argument: object) -> Any:
+        # The hash of a code object is computed anew each time, so its id is the key.
+        key = id(frame.f_code)
+        if key not in counters:
+            counters[key] = _LineCounter(frame.f_code)
+        return counters[key].tracer
+
+    former = sys.gettrace()
+    sys.settrace(on_call)
+    try:
         phase()
+    finally:
+        sys.settrace(former)
     work: Counter[tuple[str, str, int, int]] = Counter()
-    for entry in profiler.getstats():
-        if isinstance(entry.code, CodeType) and Path(entry.code.co_filename).is_relative_to(PACKAGE):
-            work[_place(entry.code)] += entry.callcount + sum(call.callcount for call in entry.calls or ())
+    for counter in counters.values():
+        if counter.count:
+            work[_place(counter.code)] += counter.count
     total = work.total()
     return [Heat(*place, share=count / total) for place, count in work.items()]
 

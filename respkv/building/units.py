@@ -53,7 +53,7 @@ class _Function(NamedTuple):
     def cost(self) -> float:
         """What its share is weighed against.
 
-        A long function does more in each call, which the profile does not count. A function that only parses arguments
+        The root of the size favors long functions, whose lines tend to do more. A function that only parses arguments
         or allocates gains little from being optimized.
         """
         return math.sqrt(self.size) * (1 if self.name.startswith("CPyDef_") else GLUE_PENALTY)
