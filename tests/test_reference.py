@@ -43,7 +43,7 @@ def with_outcomes(code: str) -> str:
 
 
 def first_column_of_errors() -> str:
-    return "".join(re.findall(r"^\|([^|]+)\|", (ROOT / "docs/errors.md").read_text(), re.MULTILINE))
+    return "".join(re.findall(r"^\|([^|]+)\|", (ROOT / "docs/reference/errors.md").read_text(), re.MULTILINE))
 
 
 def test_the_page_of_errors_has_exactly_the_words_that_clients_can_get() -> None:

@@ -197,7 +197,7 @@ def machine() -> str:
 
 
 def throughput(rounds: int, setups: list[int], tests: Sequence[str]) -> list[dict[str, object]]:
-    """Measure the tables of docs/benchmarks.md."""
+    """Measure the tables of docs/reference/benchmarks.md."""
     rows: list[dict[str, object]] = []
     for count in setups:
         title = "one node, N=1" if count == 1 else f"{count} nodes, N=3 R=W=2"

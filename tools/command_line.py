@@ -1,4 +1,4 @@
-"""Turn the declarations of the command line into rows for docs/command-line.md, which `generate_readme` writes.
+"""Turn the declarations of the command line into rows for docs/reference/command-line.md.
 
 It reads signatures and docstrings, as typer does, because the objects that typer builds differ between its releases.
 """

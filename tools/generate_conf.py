@@ -32,7 +32,7 @@ The configuration of a respkv node.
 
 This file is generated. Every line but `edit-quorum majority` shows the default, so you only need the lines that you \
 change. Those that concern the cluster or its passwords are commented out, so that this file changes nothing if it \
-replaces that of a member by mistake. docs/configuration.md lists all directives in tables.
+replaces that of a member by mistake. docs/reference/configuration.md lists all directives in tables.
 
 Each line has the name of a directive, in any case, and its arguments. Put an argument with blanks between double \
 quotes, where \\n, \\t and \\xHH are understood, or between single quotes. `include PATH` reads another file, or \

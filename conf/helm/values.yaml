@@ -34,7 +34,7 @@ storage:
   # Empty: the default class.
   className: ""
 
-# Any directives of docs/configuration.md, written as in the file. A list gives one line for each item. A change
+# Any directives of docs/reference/configuration.md, written as in the file. A list gives one line for each item. A change
 # restarts one pod after the other. Unless you set edit-quorum, it is majority: an edited user or directive of the
 # cluster counts once most pods have restarted.
 #   config:

@@ -1,4 +1,4 @@
-"""docs/command-line.md is generated from signatures. Typer reads them too, and has to find the same options."""
+"""docs/reference/command-line.md is generated from signatures. Typer has to find the same options in them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tools.generate_readme import ROOT
 
 
 def test_the_page_has_exactly_the_options_that_each_command_takes() -> None:
-    page = (ROOT / "docs/command-line.md").read_text()
+    page = (ROOT / "docs/reference/command-line.md").read_text()
     unconnected = re.findall(r"`(\w+)`", page.partition("All commands take them, except")[2].partition("\n")[0])
     to_connect = re.findall(r"^\| (`-.*?) \|", page, re.MULTILINE)
     rows = re.findall(r"^\| (`[\w`, ]+`) \| (`-.*?) \|", page, re.MULTILINE)

@@ -39,7 +39,7 @@ ROWS = {
     "increments and a new life": ([SHORT], [ADD], [], [ADD], (b"2", LASTS)),
     "nothing": ([SHORT], [], [], [], (None, GONE)),
 }
-"""The rows of the table in docs/merging.md#fields-that-expire. The field begins as 10."""
+"""The rows of the table in docs/reference/merging.md#fields-that-expire. The field begins as 10."""
 
 
 def play_rows(scene: Scene, keys: dict[str, str], sides: tuple[int, int], cut: list[tuple[int, int]], *, breaks: bool):

@@ -90,7 +90,7 @@ class Merged(NamedTuple):
     reply: object
 
 
-# Rows of the tables in docs/merging.md.
+# Rows of the tables in docs/reference/merging.md.
 MERGED = [
     Merged("SADD k old", "SADD k new", "DEL k", "SMEMBERS k", [b"new"]),
     Merged("SADD k a", "SADD k a", "SREM k a", "SMEMBERS k", [b"a"]),

@@ -14,7 +14,7 @@ from respkv.formats import FORMATS
 from tools.generate_readme import README, ROOT
 
 UPGRADING = ROOT / "docs/upgrading.md"
-NOTES = ROOT / "docs/upgrading-notes.md"
+NOTES = ROOT / "docs/reference/upgrading.md"
 RELEASES = sorted({each.release for each in FORMATS.values()} - {__version__})
 COMMITS = re.findall(r"^\| \d+ \| [\d.]+ \| ([0-9a-f]{8}) \|", UPGRADING.read_text(), re.MULTILINE)
 EARLIER = re.compile(

@@ -11,7 +11,7 @@
 {{- include "respkv.checkOwner" (list $ $directive) }}
 {{- $row := get $rows $directive }}
 {{- if not $row }}
-{{- fail (printf "config.%s is no directive of respkv %s: docs/configuration.md lists them" $directive $.Chart.AppVersion) }}
+{{- fail (printf "config.%s is no directive of respkv %s: docs/reference/configuration.md lists them" $directive $.Chart.AppVersion) }}
 {{- end }}
 {{- range kindIs "slice" $value | ternary $value (list $value) }}
 {{- if not (kindIs "invalid" .) }}

@@ -21,14 +21,14 @@ def create_indexes(connection, models):
     if not connection.get_connection_kwargs().get("db"):
         Migrator().run()
         return
-    # The migrator refuses other databases without asking the server. docs/tested-clients.md gives these lines.
+    # The migrator refuses other databases by itself. docs/reference/clients.md gives these lines.
     try:
         Migrator().run()
     except MigrationError:
         for model in models:
             model.db().execute_command(f"FT.CREATE {model.Meta.index_name} {model.redisearch_schema()}")
     else:
-        raise AssertionError("redis-om accepts other databases now: update docs/tested-clients.md")
+        raise AssertionError("redis-om accepts other databases now: update docs/reference/clients.md")
 
 
 def use_hashes(customer):
