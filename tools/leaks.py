@@ -5,6 +5,10 @@ python tools/leaks.py rocksdict lupa --calls 100000
 python tools/leaks.py rocksdict --path get_cached
 
 The exit code is 1 if a path leaks, or if the calls of a library fail.
+
+Each library runs in its own process. The output shows the median growth of five rounds, after one to warm up.
+`resident` is the resident memory after free pages were returned. `allocated` is what malloc has handed out, and needs
+glibc 2.33. A path leaks if it grows by 4 bytes per call, and by 512 KB (resident) or 16 KB (allocated) per round.
 """
 
 from __future__ import annotations

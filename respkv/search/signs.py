@@ -1,7 +1,7 @@
 """Holds one bit for each number of the vectors in a segment, and picks the rows whose distances are worth measuring.
 
 A bit says whether a number of the normalised vector is above the mean of that dimension. Vectors with a small angle
-between them share most bits. docs/internals/measuring.md describes the steps.
+between them share most bits. docs/internals/overview.md describes the steps.
 """
 
 from __future__ import annotations

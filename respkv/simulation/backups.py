@@ -4,6 +4,14 @@ A *cut* is the data that a backup or a restore yields.
 
 Rule 1: a cut of a cluster at rest lacks no node, and has exactly the keys, values and expiries that clients read.
 Rule 2: a restore has all nodes that have kept their directories, even those that were down at its moment.
+
+A sixth of the seeds of each kind, and a quarter of the mixed ones, take backups with `RESPKV MOMENT` at random times.
+In two of three of these, the nodes also keep an archive, and past moments are restored from old bases and from logs
+that span restarts. The code of `respkv/backup` builds and merges the shares, and the checks read the RDB file. The
+summary counts the cuts.
+
+The cut of a linearizable database must fit into the order of its history, or into that of a cluster that has stopped at
+the moment.
 """
 
 from __future__ import annotations

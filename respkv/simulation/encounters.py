@@ -1,6 +1,10 @@
 """Counts what happens while a node surveys, copies or cleans up, and crashes nodes at those times.
 
 That work takes a small part of a run, so faults at random times would hardly ever hit it.
+
+In most seeds, a node that starts with enough rows serves first and *surveys* its tables afterwards. The simulated disk
+gives the survey one to four rows at a time, so it lasts up to seconds. A `-LOADING` about uncounted keys fails the seed
+unless the node was surveying. At rest, all counts and hash trees must match the records.
 """
 
 from __future__ import annotations

@@ -5,6 +5,31 @@ that the seeds really cover.
 
 Rule: a feature counts when it has an effect, not when it is drawn. Two features meet if their effects are at most
 `MEETING_S` apart. Those of `OF_KEYS` meet shards only by their effects on the keys of shards.
+
+These are the effects that count:
+
+- regions: a write crosses to another region.
+- a spread database, one that is together, a linearizable one: a client gets a reply from it.
+- a very low `maxmemory`: a record leaves memory, or large collections fill it, so that writes are refused.
+- eviction: a key is evicted.
+- notifications: a subscriber gets an event.
+- long scripts: a script runs in a thread. A quarter of the ordinary commands are then sent inside a short or a long
+  script.
+- large collections: a collection with several sections changes its size.
+- field expiry: a field gets a deadline.
+- Bloom filters: an item is added.
+- JSON documents: a document is changed.
+- search indexes: a query is answered.
+- a long absence: a node or a region has been dead, cut off or without disk space for five seconds.
+- a change of kind: `CONFIG SET dbN-consistency` succeeds.
+- copied directories: a node starts with a fresh copy, or one that is up to three seconds old.
+- an edited file: a node starts with a changed directive. Half of these seeds have `edit-quorum majority`, and edit one
+  file or all.
+- backups: a backup that succeeds begins, or a moment passes that is restored later.
+- a change of the members: partitions move to a node that joins, or from one that leaves or is replaced.
+- a change of N: partitions gain or lose copies after `CONFIG SET replication-factor`.
+- gray failures: one lasts.
+- shards: a client gets a reply from them.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ records whose bytes differ, as after a collection was opened or a row was loaded
 
 Rule: The check leaves the node as it is, so a seed plays the same events without it. Most methods that read an open
 collection also measure it, tidy it or note its use, so this file reads its fields.
+
+Keys that are only in the tables are compared when they leave or enter memory, at the start, and every 200 turns.
 """
 
 from __future__ import annotations

@@ -1,4 +1,15 @@
-"""Gray failures: faults of one node that its peers cannot see as a closed socket, or that leave it half alive."""
+"""Gray failures: faults of one node that its peers cannot see as a closed socket, or that leave it half alive.
+
+- one connection: it is black-holed until it is dialled again or permanently, or it is refused.
+- the network: the cluster port drops or refuses, the node cannot dial, 30 % of its packets are lost, or a pair, the
+  node or its region is partitioned. A lost packet stalls its connection for 0.2 s, and each further loss doubles that.
+- the process: it dies, hangs, pauses for 0.3 to 1.5 s, runs a tenth of the time, flaps (also around the end of its
+  probation), or has a long turn with or without heartbeats.
+- the machine: a sync of the log stalls, or the clock jumps by an hour or two days, on one node or on all.
+
+A quarter of the mixed seeds, and three in ten of the linearizable and regional seeds with faults, draw these faults
+too, except for the jumps of clocks.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,15 @@
-"""The course of a seed with `--gray`, and the checks of service, verdicts and results during its one fault."""
+"""The course of a seed with `--gray`, and the checks of service, verdicts and results during its one fault.
+
+- service: healthy nodes serve `INCR` and `LPOP` within 1.2 s, and `GET` and `SET` within 0.25 s. A very slow node loses
+  its keys within 5 s.
+- verdicts: only the faulty node becomes unfit, or both ends of a faulty link, or any node while all clocks change. If
+  all are set forward by more than a day, commands may pause for 2.5 s. None does without a fault, in a long turn with
+  heartbeats, between regions, or beside an earlier release.
+- naming: all healthy nodes of its region name a problem of the node.
+- results: with strict quorums or a linearizable database, no two clients get the same `INCR` result or element. No lock
+  expires early.
+- the end: the node leads again.
+"""
 
 from __future__ import annotations
 

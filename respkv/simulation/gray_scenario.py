@@ -1,4 +1,9 @@
-"""What a seed means with `--gray`: one fault of one node at default timeouts, and what is promised while it lasts."""
+"""What a seed means with `--gray`: one fault of one node at default timeouts, and what is promised while it lasts.
+
+These seeds have three to seven nodes with default timeouts, an available and a linearizable database, and one fault of
+a node that leads keys. Some have shards, regions, or a node of an earlier release. Clients use that node and two
+others.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,16 @@
-"""The clients of a linearizable database, and the checks of what they were told."""
+"""The clients of a linearizable database, and the checks of what they were told.
+
+- history: some order of all commands gives the same replies on a model of one Redis. `-NOQUORUM` never takes effect,
+  and `-TIMEOUT` wholly or not at all.
+- progress: a write succeeds within five seconds after healing, and while one link between replicas is cut. If a
+  majority needs a replica that is rebuilt from a copied directory, that may take ten seconds more. After a further
+  crash, both times begin anew.
+- ring changes: without faults they cause no error.
+- tombstones: they are removed once all keys are deleted.
+- pipelines across slots: they keep their order in each slot.
+- a shard without a majority: it takes no write, and another shard answers in time. Some linearizable seeds end with
+  this.
+"""
 
 from __future__ import annotations
 

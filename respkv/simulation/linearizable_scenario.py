@@ -1,4 +1,10 @@
-"""What a seed means with `--linearizable`: a short run in which a linearizable database often changes its leader."""
+"""What a seed means with `--linearizable`: a short run in which a linearizable database often changes its leader.
+
+These seeds have one linearizable database, N from 1 to 5, and a few seconds of load with all types, locks,
+compare-and-set, transactions, `WATCH`, scripts, blocking pops and expiry. Most faults hit the leader. A fifth of the
+seeds change the ring. Disks are wiped or damaged only while a majority keeps its data. `--with linearizable` adds such
+a database to ordinary seeds; one in twenty has it anyway.
+"""
 
 from __future__ import annotations
 

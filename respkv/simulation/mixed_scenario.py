@@ -1,4 +1,15 @@
-"""What a seed means with `--mixed`: a short run that draws each of its features independently of the others."""
+"""What a seed means with `--mixed`: a short run that draws each of its features independently of the others.
+
+These seeds keep no siblings. In a few, a node loses its disk. Only those with indexes or large collections begin in an
+older format.
+
+18 % of the mixed seeds change the members, and 12 % change N. Such a seed has at least seven seconds of load, and asks
+for its changes in the first two. A move counts in the table of pairs only if it happens during the load. Faults often
+delay it until later, and the seed then checks it without clients.
+
+No seed needs `respkv recover`. So a machine dies only if the voters of the ring and the replicas of linearizable
+databases keep a majority, and no directory is replaced by a copy until the dead machine holds no partitions.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,10 @@ unasked  A line has a value that no command, ACL LOAD or unfinished rollout has 
 revoked  A node accepts a password again that a command or ACL LOAD has removed.
 open     A member serves a client without a password, or keeps the password of a wrong file.
 lost     An edit that enough members have read is not in force, or `default` accepts no password.
+
+With `edit-quorum majority`, one file of several must change nothing. With `edit-quorum one`, a wrong file that reaches
+the cluster counts as an edit, unless it is empty. A `requirepass` in a node's own file counts there even if it was
+revoked. An edit may be lost if it races with another change of its line.
 """
 
 from __future__ import annotations

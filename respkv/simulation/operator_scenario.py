@@ -1,4 +1,18 @@
-"""What a seed means with `--operator`: a small cluster without load, and a list of an operator's actions."""
+"""What a seed means with `--operator`: a small cluster without load, and a list of an operator's actions.
+
+These seeds have no load. One to five nodes read their configuration and their users from texts, with the node's own
+parsers. Half of the seeds have `edit-quorum majority`, and about a quarter have two regions. An operator then takes 20
+actions:
+
+- nodes: restart one or all, kill one, partition and heal the network, add, remove or rebuild a member.
+- commands: `CONFIG SET`, `ACL SETUSER` and `ACL DELUSER`, and `CONFIG REWRITE`, `ACL SAVE` and `ACL LOAD` on some
+  nodes.
+- edits: change or remove a line in one file or in all, roll it back, or replace what nodes have saved by a template.
+- wrong files: start one member or a new node with stale, empty or sample files, or with those of another cluster, and
+  mend them later. With the last kind, the node may reach no member.
+
+The seeds leave out included files, earlier releases, and opening a cluster on purpose.
+"""
 
 from __future__ import annotations
 

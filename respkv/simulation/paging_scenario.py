@@ -1,4 +1,20 @@
-"""How a seed draws the `Paging` of its large collections, and what a seed means with `--paged`."""
+"""How a seed draws the `Paging` of its large collections, and what a seed means with `--paged`.
+
+Half of the mixed seeds, and two thirds of those with regions or a linearizable database, divide collections into
+sections of two or four cells. `--paged` does that in any seed, and concentrates its clients on one or two collections.
+Such a seed may also draw the following:
+
+- sizes: pages of two units, sections of 60 bytes, and one read in a turn.
+- memory: a freeze after each change. All stored units, and whole keys, leave memory after each turn. Requests wait as
+  if the freeze were behind.
+- the disk: the tables take a batch long after it was built. Reads take time, until the checks at rest begin. A purge
+  finds flushed collections late.
+- deaths: a read fails, so the process ends in the middle of its turn. Or it dies between two batches of a freeze.
+- syncs: all differences go to scratch rows, and a delta has one entry. A copy refuses deltas once it remembers two
+  removals.
+- background work: cold records are loaded one or two at a time, and a sync tells removals in deltas of their own.
+- the format: the cluster begins in format 7, and switches to 8 during the load.
+"""
 
 from __future__ import annotations
 

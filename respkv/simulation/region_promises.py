@@ -1,4 +1,13 @@
-"""What regions promise beyond the checks of `promises`: when a write has reached the others, and local service."""
+"""What regions promise beyond the checks of `promises`: when a write has reached the others, and local service.
+
+- inside a region: its clients get all that is checked without regions. As after a network partition, a removed element
+  may return if the key has expired and another region has written it after that time.
+- between regions: the promises of a network partition. Without faults, a write can be read everywhere half a round trip
+  later.
+- a healthy region: its clients get no error and never wait for the WAN link, whatever happens to that link and to other
+  regions.
+- the WAN link: it carries no read or write of a quorum, and no region sends on what another has written.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,10 @@
 """What a seed means with `--regions`: a short run of two or three small regions.
 
 To be cheap, a seed sends few commands. They are of few kinds and on few keys, so that regions collide all the same.
+
+The regions are 20 to 500 ms apart, with clients in each. All faults of other seeds happen, and whole regions are cut
+off, slowed down or killed. A fifth of the seeds lose a disk or change the ring: a node or a region joins or leaves, N
+changes, or a region is lost permanently. Four in ten also reap tombstones (see `short_run`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,11 @@
-"""Clients that write documents, and create, alter, query, drop and flush indexes. `search_story` has their rules."""
+"""Clients that write documents, and create, alter, query, drop and flush indexes. `search_story` has their rules.
+
+A third of the mixed seeds keep one or two indexes of hashes or JSON documents, in any kind of database. Clients write
+and delete documents, let keys and fields expire, and create, drop and flush the indexes. They send the random queries
+of `simulation/naive_search.py`, most of them during or just after a write or a change of the routes. Almost a third of
+these seeds have no random fault. In some of those, nodes restart in order. Slices and segments are often tiny, so that
+a few documents take many turns.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,10 @@
 """What happens to the sections of one process: they leave memory early, and their reads take time or fail.
 
 `Paging` in the scenario says how often. The checks of what a process reads are here, too.
+
+- rows: no row that is needed is missing, and no number is used for a second row.
+- a failed read: the process logs and sends nothing of that turn.
+- a start: it reads no unit of a key that neither the log nor a flush changes.
 """
 
 from __future__ import annotations

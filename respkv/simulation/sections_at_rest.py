@@ -1,4 +1,10 @@
-"""Checks of the rows of large collections, and of the memory that they take, when a healed cluster is at rest."""
+"""Checks of the rows of large collections, and of the memory that they take, when a healed cluster is at rest.
+
+- rows at rest: none is orphaned or waits to be deleted, and no key is pinned. Summaries and orders are what the cells
+  give.
+- memory at rest: each unit equals its row, and can leave. The accounts of memory, and of the bytes on disk, equal a
+  recount.
+"""
 
 from __future__ import annotations
 

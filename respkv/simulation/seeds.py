@@ -1,4 +1,21 @@
-"""What a seed means: how its scenario is drawn."""
+"""What a seed means: how its scenario is drawn.
+
+In half of the seeds, clients select two or three databases and use the same names of keys in each. Every promise is
+checked in each database, and FLUSHDB must leave the others alone. `--with` forces a rare feature, such as these:
+
+- `"no cluster"`: The cluster is founded with `cluster-enabled no`.
+- `"old format"`: The cluster is founded in format 2 or 3. If the seed has databases, a `SELECT` switches it during the
+  load.
+- `"own quorums"`: The cluster has a database with its own R and W.
+- `cache`: The cluster has a database that evicts keys. It must end below its limit, no evicted value may return, and
+  the other databases lose nothing.
+
+With `--with collectors`, clients collect a counter with `GETDEL` while both sides of network partitions increment it.
+Each increment is another power of two, so a number shows which ones it has.
+
+With `--with "transaction pipelines"`, clients often send several transactions in one packet. With `--with "waiting
+consumers"`, the consumers of groups use `BLOCK`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,13 @@
-"""How a mixed or a linearizable seed gets shards. They are drawn last, so they change nothing about other seeds."""
+"""How a mixed or a linearizable seed gets shards. They are drawn last, so they change nothing about other seeds.
+
+In a third of the linearizable seeds and a quarter of the mixed ones, database 0 has 1 to 16 shards. The usual workload
+of a mixed seed then moves to other databases. Ledgers, documents, filters, indexes, the stock and the chains of backups
+also use the shards.
+
+In most mixed seeds with shards that also draw a change of kind, database 0 switches between available and linearizable,
+and between numbers of shards. It then has only the keys that are written during the switches, half of them by a plain
+`SET`. `tests/linearizable/test_shard_switches.py` does the same more densely, and with keys that only fallbacks hold.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 If the scenario reaps, most keys are then removed, and the clients pause until the first tombstone is reaped. A second
 load begins in that moment, so that it meets the reapers.
+
+In a mixed seed, all hints must have arrived 10 seconds after all nodes are back.
 """
 
 from __future__ import annotations

@@ -2,6 +2,12 @@
 
 A client reads keys with a Zipf distribution, and writes those that it misses. redis-server gets the same requests, with
 a limit under which it holds as many keys. Meanwhile jobs are pushed to a list in another database.
+
+The limit is on database 1 of three nodes (N=3, R=W=2), which the client uses in turn. The Zipf exponent is 0.99, and
+values have 500 bytes. Both systems get the requests at the same pace, and the hit rate is that of their second half.
+
+The nodes have `tombstone-grace 5` and `memtable-size 4mb`, so that memory and disk reach their levels within minutes.
+The environment variables CACHE_KEYS and CACHE_REQUESTS scale the run.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The rates of both are measured through the leader of database 1. With a million keys, each node is sent PING all the
 time, and the most processor time that it uses before an answer shows its longest turn.
+
+`--databases` sends the default benchmark's load, with half as many requests. With `--million`, the nodes have
+`handoff-rate-min 64mb`, so that moves need not yield to clients.
 """
 
 from __future__ import annotations

@@ -1,4 +1,16 @@
-"""`tools/benchmark.py --documents`: its rows, what JSON costs beside hashes, and what clusters without either pay."""
+"""`tools/benchmark.py --documents`: its rows, what JSON costs beside hashes, and what clusters without either pay.
+
+Each row starts a fresh cluster of one node or of three (N=3, R=W=2). Costs are measured as in `loads.bench`.
+
+`json-1` and `json-3` have 3,000 documents of 1 KB, each with ten strings, and as many hashes with the same fields. A
+round writes or reads 6,000 whole keys of one type through 50 connections. Each write changes all ten values.
+
+`unindexed` shows what a cluster pays that has no documents and no index. It runs three nodes of this release and three
+of `--baseline`, a checkout of another release with its own `.venv`. It compares the cost of `GET`, `SET`, `INCR` and
+`HSET` in pipelines of 16, and the mean resident memory of a node before and after these loads. The goal is a ratio of
+at most 1.05, because two runs of the same code do not agree more closely. The row fails unless both releases are
+compiled, or neither.
+"""
 
 from __future__ import annotations
 

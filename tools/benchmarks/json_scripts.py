@@ -1,4 +1,7 @@
-"""Measure the processor time of a script that decodes and encodes a JSON document, beside that of redis-server."""
+"""Measure the processor time of a script that decodes and encodes a JSON document, beside that of redis-server.
+
+`cjson` is written in C in Redis. respkv has it in Lua, so that it obeys the limits of a script.
+"""
 
 from __future__ import annotations
 

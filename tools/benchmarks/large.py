@@ -1,4 +1,7 @@
-"""Measure collections with a million elements: what one more element costs, memory, stalls, and a restart."""
+"""Measure collections with a million elements: what one more element costs, memory, stalls, and a restart.
+
+On three nodes, the time and the bytes for one more element are compared with those in a collection of 100.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,14 @@
 
 One client, `load.c`, measures all three, each through its leader. LINEARIZABLE_KEYS, LINEARIZABLE_SECONDS and
 LINEARIZABLE_ROUNDS scale the run.
+
+respkv and etcd have default settings, and redis-server has no replica. All three sync a write before they reply. The
+client sends SET and GET in RESP, or Put and linearizable Range in etcd's gRPC. It has 50 connections, each with one
+request in flight, and stops at the first failure. All 100,000 keys are written first, with values of 64 bytes. Then
+each of five rounds measures each system for two seconds, with random keys.
+
+Then each leader is killed five times with `kill -9`, without other load. A client tries to write through another node,
+with a timeout of 0.1 seconds for each attempt. The tool prints the median time until a write succeeds.
 """
 
 from __future__ import annotations

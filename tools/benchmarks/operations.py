@@ -1,4 +1,9 @@
-"""Measure memory, restarts, and latency while a node is stopped, for tools/benchmark.py."""
+"""Measure memory, restarts, and latency while a node is stopped, for tools/benchmark.py.
+
+`--memory` loads one node with a million strings, with and without `maxmemory`. `--restart` takes the time from a start
+after `kill -9` to the first reply. `--stall` sends 200 requests a second before, while and after one of five nodes is
+stopped with SIGSTOP, and leaves out the first second of the stop.
+"""
 
 from __future__ import annotations
 

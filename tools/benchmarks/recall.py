@@ -3,6 +3,11 @@
     python -m tools.benchmarks.recall VECTORS.npy [--labels LABELS.npy]
 
 The last rows of the file are the queries. Times are processor time for one query, summed over the nodes.
+
+The tool indexes each vector in a `FLAT` and in an `HNSW` field, in one process, and deals the rows out to one or three
+indexes as the shares of nodes. The last 300 rows are the queries. Recall is the share of the exact best ten that the
+approximate query returns. Filters pass 50 %, 10 % and 1 % of the rows, either at random or those with the highest
+labels. The exit code is 1 unless every recall is above 0.98.
 """
 
 from __future__ import annotations

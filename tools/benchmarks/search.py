@@ -1,6 +1,23 @@
 """The rows of `--documents` about search: building an index, queries, turns, memory and a restart.
 
 Every answer is checked, because a wrong one could be cheap. Turns are measured in processor time, as in `databases`.
+
+The rows write 100,000 hashes, each with a title, a tag, a number and a random vector of 384 dimensions, and then index
+these four fields. One client sends its queries to one node, one at a time.
+
+- the best ten: The CPU time of all nodes for a `KNN 10` by cosine that returns titles, over that of `numpy.vecdot` and
+  `argpartition` on the same vectors in the tool's process. A round has 20 queries, and both must find the same
+  documents.
+- a query by tag: The latency of a query with 100 hits that returns ten titles. The figure is the median of the medians
+  of five rounds with 200 queries.
+- longest turn: It is measured while the index is built, and during queries for the best ten, for ten of 100,000 hits by
+  score and by a number, for 10,000 hits with and without their documents, and for 1,000 groups.
+- memory: The resident memory of the largest node.
+- restart: The time from a start after `kill -9` until the node answers `PING`, until it answers a query, and until it
+  has built its own index. With three nodes, the other two can answer for it.
+
+The goal of the best ten holds only at full size. With a small `--scale`, the fixed cost of a request is most of a
+query.
 """
 
 from __future__ import annotations

@@ -2,6 +2,22 @@
 
 Every request goes straight to the leader of its key, as cluster clients send it. The client is `load.c`, because
 `redis-benchmark --cluster` makes keys with hash tags of its own, so they cannot all be used before the measurement.
+
+The *peer* is the database without shards. SET and GET are measured with 1, 4 and 16 shards, at 50 and 500 clients.
+
+- keys: 100,000 in a random order, with values of 64 bytes. All are written first, because the first use of a key under
+  a leader costs another round trip.
+- clients: `load.c`, with one request in flight on each connection. No request is forwarded: the peer's clients connect
+  to its leader, and the others to the `shard-port` of the leaders that `CLUSTER SLOTS` names.
+- clients of each leader: a share as large as its share of the keys, which they choose from. A cluster client has a
+  connection to every leader instead, and waits more often for a slow one.
+- a round: 1.5 seconds with shards, then 1.5 seconds on the peer. Each figure is the median of five rounds.
+- cost: the CPU time of all three nodes, divided by the operations. It includes 0.2 seconds after the last reply. The
+  time of a run that only opens and closes the connections is subtracted.
+- ratio of cost: the median of the rounds' ratios, with the lowest and the highest. The exit code is 1 if it exceeds 1.5
+  with 16 shards and 500 clients.
+
+The rates show what three leaders gain only if each node and its clients have their own cores.
 """
 
 from __future__ import annotations

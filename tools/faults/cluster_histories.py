@@ -1,6 +1,10 @@
 """A client that records a history through redis-py's `RedisCluster`, as an application of a sharded database would.
 
 Each call of the library is one operation. So if it repeated a command that had taken effect, the checker would notice.
+
+The client uses `shard-port` without retries, and follows MOVED. Every two seconds it starts anew with the slot map of
+its own node, so both sides of a network partition have clients. The workloads run on three hash tags whose shards have
+different leaders, and the fault hits the leader of the first tag.
 """
 
 from __future__ import annotations

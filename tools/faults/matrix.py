@@ -2,6 +2,10 @@
 
 Each run has a process, a network namespace and a new cluster. A used cluster would remember the former fault: respkv
 doubles its probation, and Redis delays its next failover.
+
+Two machines send probes, of which one is the *successor*: the next replica. The harmed machine has a client too, which
+counts only for results that were given twice. Lines of the file with other `--seconds`, `--directives` or
+RESPKV_COMPILED are ignored.
 """
 
 from __future__ import annotations

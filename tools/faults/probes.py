@@ -3,6 +3,9 @@
 A client that waits for each reply measures its own timeout once a server hangs. So a *probe* is sent at fixed
 intervals, whatever has become of the earlier ones, on an idle connection or a new one. A client of Redis asks for the
 master before each probe, so no cached map delays it either.
+
+The client has the IP address of its machine, so network faults hit it too. It uses the node or the Sentinel on that
+machine.
 """
 
 from __future__ import annotations

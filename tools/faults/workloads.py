@@ -2,6 +2,12 @@
 
 All clients do all four, on the same keys. With shards, each of several hash tags has such keys. `History` counts what
 the application would notice, and runs the checker.
+
+Locks use redis-py's `Lock` and a script that issues fencing tokens, and names use SET NX. The queue uses RPUSH, LPOP
+and BLPOP. Transfers between three accounts use a script, or WATCH and MULTI. The application would notice a token, a
+name or a job that is given twice, and an MGET with a wrong sum.
+
+The checker lets keys expire 0.1 seconds early or late, and at any time while clocks jump.
 """
 
 from __future__ import annotations

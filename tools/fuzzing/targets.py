@@ -1,6 +1,30 @@
 """The parsers that get generated input, in the tests and in the campaigns of `fuzz.py`.
 
 Rule: A target takes any bytes. It returns, or raises one of its `errors`. Every other exception is a bug.
+
+These are the targets, with their input, and what is required if they accept it:
+
+- `resp`: requests in chunks of any size, with and without authentication. Required: no more bytes pending than have
+  arrived.
+- `dump`: the payload of `RESTORE`; the checksum is added. Required: replicas accept the value, and its `DUMP` can be
+  restored.
+- `rdb`: a file for `respkv restore`. Required: the same, for each key.
+- `conf`: a configuration file and two that it may include. Required: it can be rewritten, and other nodes can read its
+  shared config.
+- `acl`: an ACL file. Required: the stored rules give the same users.
+- `path`: a path into a JSON document. Required: each match is the value at its location.
+- `json`: `JSON.*` commands on one document. Required: an error or a read changes nothing, the document can be set
+  again, and the node logs no traceback.
+- `link`: both sides of the handshake, packets and messages.
+- `frames`: all that a node receives from peers and clients in a simulated scene. Required: the node logs no traceback,
+  and can start again.
+- `log`: the mark and the segments of a log; blank checksums are filled in. Required: the next recovery finds what is
+  appended.
+- `records`: the bodies of log records. Required: commands on the keys work, and the node can start again.
+- `share`: the file of a share; the checksum of its summary is filled in. Required: it can be merged and exported.
+- `notes`: the notes of a log. Required: the same, for the share that it gives.
+- `search`: the words of `FT.CREATE`, `FT.SEARCH` and `FT.AGGREGATE`. Required: a definition indexes documents; a reply
+  is valid RESP, and each hit matches by itself.
 """
 
 from __future__ import annotations

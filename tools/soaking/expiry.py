@@ -5,6 +5,10 @@ key stays, or if an `expired` event comes late outside the pauses.
 
 With --down, one node is killed instead, and started again at the end. Events may then be late, but DBSIZE has to be
 near the number of keys that live, and that node must bring back no deleted key.
+
+By default, three nodes get 10,000 keys a second that live for 20 s, and every 30 s the next node is paused for 1.3 s.
+That exceeds `request-timeout`, so some errors are expected. A figure has not levelled off if it is a fifth higher in
+the last third of the run than in the middle one. An event is late after one second.
 """
 
 from __future__ import annotations

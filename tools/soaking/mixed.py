@@ -2,6 +2,18 @@
 
 Each quarter of the run has the same number of rounds, and ends with its last one. So a slow machine makes the run
 longer, and the quarters stay comparable. No check depends on a rate or a latency.
+
+- Data: Each node gets four times `--maxmemory` (16 MB) in values of 1 KB: strings, hashes, sets, sorted sets, lists,
+  streams, JSON documents, hashes that scripts use, and a few large hashes. A third of the values are the fields of one
+  hash, which is larger than `maxmemory`. All keys are written before the first sample, and their number and size stay
+  level.
+- Load: `--rate` operations a second: 45 % reads, 30 % changes and deletions, 15 % misses, and 10 % new keys that
+  expire. The clients move from node to node. Quorums are strict, so each read has one right answer.
+- Faults: In each *round* of about five minutes, a node joins, the third node restarts after SIGTERM and after SIGKILL,
+  the new node leaves and is forgotten, and a node is paused. The first two nodes never restart, so a leak adds up in
+  them.
+- Archive: All nodes upload to a directory, with a retention of half a round. The log, the cache of the tables and
+  `tombstone-grace` are small too, so that they reach their final size early.
 """
 
 from __future__ import annotations

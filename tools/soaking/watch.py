@@ -1,4 +1,8 @@
-"""Takes the samples of the mixed run, prints them, and judges them."""
+"""Takes the samples of the mixed run, prints them, and judges them.
+
+Only the nodes that never restart are checked for growth. The number of keys has a wide tolerance, because a join takes
+some away. The archive may also grow by as much as the rate of operations has risen.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""What all rows share: the options, the servers, and how their processor time is measured."""
+"""What all rows share: the options, the servers, and how their processor time is measured.
+
+The cost of an operation is the CPU time of all server processes, including the kernel's part and the work that follows
+the load. Two systems get the same requests in pairs of rounds, and take turns at being first. An error reply fails its
+row. An empty reply fails it too, because a miss is too cheap.
+"""
 
 from __future__ import annotations
 

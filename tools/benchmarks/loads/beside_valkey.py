@@ -1,4 +1,10 @@
-"""Processor time, latency and memory, each beside that of Valkey."""
+"""Processor time, latency and memory, each beside that of Valkey.
+
+- `latency`: `cache`, `ycsb-a` and `queue` at fixed rates, for 10 s on each system. Latency counts from when a request
+  was due, so a stall also delays those that wait for a connection. The percentiles are of all rounds together.
+- `memory`: The growth of a fresh single server's resident memory, for each of 200,000 strings or counters with names of
+  16 bytes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,12 @@
-"""Figures for sizing machines: many clients, the busiest process, and the quorums for caches."""
+"""Figures for sizing machines: many clients, the busiest process, and the quorums for caches.
+
+The rows `capacity-*` run a workload with 50 and with 500 clients. Valkey's clients send `WAIT 1` after each write, so
+both systems acknowledge it with two copies. The rows show the cost of all processes, and that of the busiest node
+beside Valkey's primary. The cost includes opening the connections, so short rounds overstate it.
+
+The rows `quorums-*` divide the cost of `cache` with R=1 and W=3 by its cost with the default quorums, in database 0 or
+1.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,11 @@
 """What a feature costs the commands that do not use it. Of two fresh clusters with the same keys, one has the feature.
 
 Each feature checks that it is in effect, because a row would meet its goal without it.
+
+The cost of `GET`, `SET`, `INCR` and `HSET` in pipelines of 16, on a cluster with a feature that they do not need, over
+that on one without. The names are `notifications` (`Ex`), `tracking` (of another key), `unloaded` (one key that is only
+on disk), `eviction` and `linearizable` (in another database, at rest), `blocked` (a `BLPOP` on each node) and `acl`
+(the clients' user has key patterns). `none` compares two equal clusters, which shows the noise.
 """
 
 from __future__ import annotations

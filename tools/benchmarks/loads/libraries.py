@@ -2,6 +2,9 @@
 
 Each has a program, whose environment names the Sentinels, the master and the database. For each number in its input it
 adds this many jobs, waits until its worker has done them, and prints the seconds.
+
+The jobs do nothing, and use database 1. The libraries share the cores with the servers, so the servers' CPU time for a
+job is shown too.
 """
 
 from __future__ import annotations

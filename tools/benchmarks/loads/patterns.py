@@ -1,4 +1,21 @@
-"""The loads of `--loads patterns`: waiting workers, scans, long values, locks and others. Each checks its results."""
+"""The loads of `--loads patterns`: waiting workers, scans, long values, locks and others. Each checks its results.
+
+Every job must arrive exactly once, a scan must find all keys, a value must be the written one, and a write must have
+had its effect. Where requests depend on replies, the client is written in Python. It is slower than `load.c`, so Valkey
+gets smaller batches. These are the rows, with their numbers of clients and one operation of each:
+
+- `scan`, `scan-match` (3): 100 keys of a whole walk over 5,000 with `COUNT 100`; or 1,000 keys with `COUNT 1000` and a
+  `MATCH` for 2 % of them.
+- `get-100k`, `get-1m` (10): `GET` of one of 20 values of 100 KB, or of 8 values of 1 MB. They cannot be compressed.
+- `transactions` (50): `MULTI`, `INCR`, `EXPIRE`, `EXEC` on one of 2,000 keys. A pipeline has 16 of these operations.
+- `sessions` (50): `GET` and `EXPIRE` of one of 2,000 values of 1,000 bytes.
+- `small-sets` (50): 80 % `SISMEMBER`, 20 % `SADD`, on 1,000 sets of 50 to 60 members.
+- `group-2`, `group-20`, `group-100` (5, and so many consumers): an entry of 200 bytes: `XADD`, `XREADGROUP` with
+  `BLOCK` and `COUNT 1`, and `XACK`.
+- `brpop` (10, and 50 workers): a job of 200 bytes: `LPUSH` to one of three lists without a hash tag, and `BRPOP` on all
+  three.
+- `locks` (50): either `SET` with `NX` and `PX`, or the script that releases the lock.
+"""
 
 from __future__ import annotations
 

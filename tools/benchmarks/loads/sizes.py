@@ -1,4 +1,9 @@
-"""What idling and a request cost in a cluster of some size, beside a cluster of three nodes."""
+"""What idling and a request cost in a cluster of some size, beside a cluster of three nodes.
+
+The idle cost is the share of a core that a node takes during 10 s, in a cluster with 10,000 keys. The requests are SET
+and GET in pipelines of 16, on 16 connections to each node. Their cost includes what the nodes take for idling
+meanwhile.
+"""
 
 from __future__ import annotations
 

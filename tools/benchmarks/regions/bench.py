@@ -1,4 +1,14 @@
-"""What all rows share: the layout, and fresh clusters."""
+"""What all rows share: the layout, and fresh clusters.
+
+The default is two regions of three nodes with default settings. A row that fails or misses a goal keeps the logs of its
+nodes.
+
+Connections between regions pass a process that delays, counts or holds their bytes (`respkv/cli/forwarder.py`). A round
+trip takes 80 ms, give or take 10. A network partition is silent: as in TCP, bytes are sent again after pauses that
+double. No packet is lost otherwise, and only a window of 4 MiB for each connection limits the width. Nodes of one
+region reach each other directly. All regions share the cores of one machine, so their work shows in each other's
+latencies and rates.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,14 @@
-"""A cut link, a dead region, and dead nodes."""
+"""A cut link, a dead region, and dead nodes.
+
+- `cut`: A client on each node writes about 30 times a second, while the last region is cut off for 20 s. Regions are
+  equal when each of them returns all acknowledged writes, and all replicas agree on a sample of the keys. The time
+  includes that check.
+- `loss`: The last region is cut off and killed, while its clients write: plainly, with `RESPKV QUORUM REGIONS 2`, or
+  with a `WAIT` after each write. Then another region is asked for all that was acknowledged.
+- `deaths`: Under writes from one region, a node of the other region is killed, and in a second cluster a node of the
+  writing one. A network partition of 0.3 s takes what it had in flight. The time is that until the other region returns
+  all acknowledged writes; the check begins after 2 s.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Keys that all regions write at the same time."""
+"""Keys that all regions write at the same time.
+
+Clients on all nodes write one key: a counter, a set, a bitmap, a HyperLogLog, a counter that one region collects with
+`GETDEL`, and a stream with 20,000 entries. They also run a rate limiter on 30 keys, and let 60 keys expire.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,13 @@
-"""Latencies and rates beside a single region, and what crosses the link."""
+"""Latencies and rates beside a single region, and what crosses the link.
+
+- `latency`: One client sends a command 150 times, through the nodes of one region in turn, with pauses of 2 ms. Then it
+  does the same in a cluster of a single region. The figure is the median of the differences of five such pairs.
+- `bytes`: 1,000 single `SET`s with keys of 8 bytes. It counts both directions, without the headers of TCP and IP, and
+  subtracts the traffic of the idle cluster.
+- `queue`: 30 times, a `BRPOP` waits in one region for an `LPUSH` in another.
+- `rates`: redis-benchmark with 50 connections and no pipeline, in five pairs. `INCR` goes to the leaders of one key, in
+  two regions or in one. With `--baseline`, a single region is also compared with another release.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,11 @@
-"""Hints and tombstones on a healthy cluster, and regions that are added, lost and removed."""
+"""Hints and tombstones on a healthy cluster, and regions that are added, lost and removed.
+
+- `healthy`: For 90 s, clients write and delete strings and hashes, at the same rate in the regions and in a single one.
+- `changes`: Under load, a region with 1,000 values of 1,000 bytes gets a second one. That is killed, and `respkv
+  recover --without` removes it. With 20,000 values it is added again, and leaves. All bytes over the link count, also
+  those of rings and gossip, and the data is the size of the keys and their records. The first addition shows what rings
+  and gossip cost.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,21 @@
 
 The node that is harmed is always the leader of the key. No request is in flight when it is killed, because nobody could
 know whether such a request has taken a job. So every job has to come exactly once.
+
+Each type of key gets a new cluster of three nodes (N=3, R=W=2), and these scenes:
+
+- `fill`: The producer adds all jobs.
+- `absence`: The leader of the key is killed. A twentieth as many jobs are added, and as many are taken. Then the node
+  starts again, and catches up.
+- `join`: The leader is killed again, and a new node replaces it.
+- `backup`: `respkv backup` saves the key.
+- `restore`: After `FLUSHALL`, `respkv restore` loads the file.
+- `drain`: A worker at each node takes jobs until none is left.
+
+While a node catches up or joins, a producer and a worker each handle up to 200 jobs a second. Each reply must hold
+consecutive jobs, all later than those that any worker had got before. The run also fails if a request gets an error, or
+if a node, its child or the command exceeds the memory bound. `respkv-TYPE-*/progress.txt` in the temporary directory
+follows what `status` shows.
 """
 
 from __future__ import annotations

@@ -1,4 +1,22 @@
-"""The rows of `--size` on large collections, on one node and on Kvrocks beside it."""
+"""The rows of `--size` on large collections, on one node and on Kvrocks beside it.
+
+Four rows measure large collections, at `--elements` (default: ten million) and at a tenth of that. Values have 64
+bytes. Both servers are restarted before each figure, which empties their caches but not the page cache. A figure is the
+mean of a tenth as many requests as there are elements, but of at most 100,000, in pipelines of 50. Hashes and sorted
+sets are filled in the order in which respkv stores them, because that is much faster. It leaves their sections half
+full, which makes a change somewhat cheaper than after random writes.
+
+- `list`: `LPOP` and `RPUSH`. Then both in turn, compared with the same on a list of 1,000 elements. The goal is half of
+  that speed, in CPU time.
+- `hash`: `HGET` and `HSET` of random fields that exist.
+- `zset`: `ZADD` of new members with random scores.
+- `many`: A hundredth of `--elements` as lists, hashes and sorted sets of 1,000 elements each. Then one element is read
+  from each of up to 100,000 of them.
+
+The bytes of a write are `write_bytes` in `/proc/PID/io`, until the server is idle. They include the log and the
+compactions, but not the rows of changes that are still in memory then. So the growth means little while the smaller
+collection fits in memory.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,9 @@
 """`--flush`: what FLUSHDB costs one node, while another database has a large collection and a client keeps writing.
 
 The rows are written straight into the tables of the stopped node, which is several times as fast as MSET.
+
+2,000 SETs follow the FLUSHDB at once. The figure is the CPU time of all threads, until the tables have shrunk to a
+tenth and the node is idle.
 """
 
 from __future__ import annotations

@@ -1,4 +1,13 @@
-"""The rows of `--size` that use up their nodes, and so start new ones for each size: expiry, and moving keys."""
+"""The rows of `--size` that use up their nodes, and so start new ones for each size: expiry, and moving keys.
+
+Both rows use a twentieth of the keys and of `maxmemory`.
+
+- `expiry`: Keys get a TTL that outlasts their writing, so most are only on disk when they expire. The cost is counted
+  from the first deadline until the node has removed them all. A tenth as many keys have no TTL, and must stay.
+- `move`: A second node joins one with N=1, without clients. The cost is that of both nodes, until the first has deleted
+  what it gave away and both are idle. With `--baseline CHECKOUT`, another release does the same; the row fails unless
+  both are compiled, or neither.
+"""
 
 from __future__ import annotations
 

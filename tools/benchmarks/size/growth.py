@@ -1,4 +1,8 @@
-"""The lines of the table of `--size`. Each compares a figure with the same figure at a tenth of the keys."""
+"""The lines of the table of `--size`. Each compares a figure with the same figure at a tenth of the keys.
+
+A figure may double if its job stays the same, such as reading one key. It may grow twenty times if its job grows with
+the keys, such as counting them. Short times are mostly noise, so they are rounded up for this comparison.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,12 @@
-"""Numbered jobs in one key: a producer adds them, workers take them, and a ledger checks what they got."""
+"""Numbered jobs in one key: a producer adds them, workers take them, and a ledger checks what they got.
+
+A `queue` uses RPUSH, and LPOP with a count. A `stream` uses XADD, XREADGROUP and XACK, and keeps all entries. A `zset`
+uses ZADD, and a script with ZRANGE BYSCORE LIMIT and ZREM. Each of its members changes another section on disk, so ten
+million would take many hours.
+
+`presorted` is a `zset` whose members arrive in the order in which they are stored. That is the best case: it shows the
+memory at that size, and says nothing about the usual speed.
+"""
 
 from __future__ import annotations
 

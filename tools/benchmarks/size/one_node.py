@@ -1,4 +1,24 @@
-"""The rows of `--size` that measure one node, and Kvrocks beside it, while these grow from one size to the next."""
+"""The rows of `--size` that measure one node, and Kvrocks beside it, while these grow from one size to the next.
+
+Names have 16 bytes and arrive in no order. Values are 64 random hexadecimal digits. Writing and memory are also
+reported at 500,000 keys.
+
+- `write`: `MSET` of 1,000 keys, four at a time. The cost is the mean from the first key on, and includes the
+  compactions until the server is idle. A refused write counts as an error, and is sent again. The next five rows need
+  the keys, so they include this one.
+- `read`: `MGET` of 100 keys at a time, for 20,000 random keys. The tables are usually in the page cache, so this shows
+  CPU time and not the disk.
+- `delete`: 100 `DEL`s. Then other keys are written again, 1.5 times `maxmemory` of them, to push the tombstones out of
+  memory. Then `tombstone-grace` is lowered to 1. The figure counts all rows that the node scans until they are reaped.
+- `stop`, `kill`: SIGTERM or `kill -9`, right after 2 % more keys were written, but at most 100,000. The times run from
+  the start of the process to the first value from `GET`, and until `DBSIZE` answers and `respkv ready` would succeed.
+  Then the new keys and a sample of the others are read.
+- `flush`: The time to the reply of `FLUSHDB`, and the CPU time until the disk space has returned and the server is
+  idle. The smaller size has servers of its own.
+- `2kb`: `write` and `read` with values of 2 KB.
+
+`2kb` uses a twentieth of the keys and of `maxmemory`.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,32 @@
 The cluster is filled once, and each scene begins where the last one has ended. The first node is never harmed: clients
 use it, and it is asked for the status. No key is deleted, and the steady client only overwrites keys. So a scene is
 over, with its cleanup, when the nodes together hold exactly three copies of each key.
+
+- `join`: A fourth node joins.
+- `leave`: It leaves. Without `join`, it first joins unmeasured.
+- `lost-disk`: A node is killed, and starts again without its directory.
+- `absence`: A node is killed. New keys are written, a tenth of the data at a time, until hints were dropped. Then the
+  node starts again.
+- `killed-join`: A node joins. It is killed when it has 40 % of its keys, and started again at once.
+- `read-all`: Every key is read and checked.
+
+A steady client sends 200 requests a second to the first node, and never repeats one. Half of them read random keys of
+the data, a quarter overwrite 909 keys of its own, and a quarter read these back. It checks every value.
+
+- time: From when the started node listens, or from `RESPKV LEAVE`, until `status` shows nothing to do, all nodes are
+  ready, and together they hold exactly three copies of each key. So it includes the cleanup, and a missing copy makes
+  the scene fail after 40 minutes.
+- new node serves: In a join: until the new node is ready, and a former replica has begun its cleanup.
+- written by the cleanup: `write_bytes` of the former replicas, from then until the compaction that follows the last
+  deletions has ended. It includes their logs. With `--baseline CHECKOUT`, another release then plays the same join.
+- p99: That of the client during this time, over that in the 30 s before the scene. `--scale` multiplies these 30 s.
+  Latency counts from when a request was due.
+- progress: Twice a second, the percentage in `status` is compared with the share of the moving keys that `INFO
+  keyspace` shows on the receiving nodes. "All copied" counts as 100. A node that has not counted its keys after a start
+  is not compared.
+- errors: Those of the steady client and of the bulk writes, and missing or wrong values among 20,000 random keys
+  afterwards.
+- memory: The peak of each node during the scene, against the memory bound.
 """
 
 from __future__ import annotations

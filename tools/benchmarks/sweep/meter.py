@@ -1,4 +1,9 @@
-"""Runs the servers of the sweep, and measures the CPU time of a case on them."""
+"""Runs the servers of the sweep, and measures the CPU time of a case on them.
+
+Twelve clients on all nodes send one call each, and wait. A round has 48 calls, or fewer if they are slow, and a figure
+is the median of five rounds. Unmeasured commands before and after a round keep the keys at their size. Work that comes
+much later, such as writing tables, is not counted. The client is in Python, because some calls need an earlier reply.
+"""
 
 from __future__ import annotations
 
