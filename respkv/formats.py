@@ -202,7 +202,7 @@ SHARDS: Final = Feature(
     "`CONFIG SET db0-consistency linearizable` or `db0-shards` while database 0 is spread. It waits for the switch",
 )
 FEATURES: Final = tuple(each for each in list(globals().values()) if isinstance(each, Feature))
-"""All of the above. The table in docs/upgrading.md is generated from it."""
+"""All of the above. The table in docs/reference/upgrading.md is generated from it."""
 
 
 def lacking(needed: Mapping[str, Feature], number: int) -> list[tuple[str, Feature]]:
