@@ -34,22 +34,23 @@ This file is generated. Every line but `edit-quorum majority` shows the default,
 change. Those that concern the cluster or its passwords are commented out, so that this file changes nothing if it \
 replaces that of a member by mistake. docs/reference/configuration.md lists all directives in tables.
 
-Each line has the name of a directive, in any case, and its arguments. Put an argument with blanks between double \
+Each line has the name of a directive, in any case, and its arguments. Put an argument with spaces between double \
 quotes, where \\n, \\t and \\xHH are understood, or between single quotes. `include PATH` reads another file, or \
-all files that match a pattern like /etc/respkv/*.conf. If a directive is set several times, the last line counts. \
-Options of the command line, such as --port 7001, count more than this file. The file may be UTF-8, or UTF-16 with \
+all files that match a pattern like /etc/respkv/*.conf. If a directive is set several times, the last line wins. \
+Options of the command line, such as --port 7001, override this file. The file may be UTF-8, or UTF-16 with \
 a byte order mark. With all that it includes, it may have 4 MB.
 
 Numbers of bytes may have a unit: 1k is 1000 bytes and 1kb is 1024 bytes, and so on for m, mb, g and gb.
 
 Scope `cluster`: all nodes have the same value, and CONFIG SET on any node changes it everywhere. The cluster \
-remembers the change, and a line of this file counts again only after an edit. Scope `node`: each node has its own \
+remembers the change, and a line of this file applies again only after an edit. Scope `node`: each node has its own \
 value. "At start": CONFIG SET cannot change it."""
 INCLUDES = """\
 INCLUDES
 
 An included file is read at the position of its line. CONFIG REWRITE does not change included files; it writes to \
-the end of this file instead.
+the end of this file instead. A relative path that matches nothing in the working directory is looked up in `dir`, \
+if an earlier line has set that.
 
     include /etc/respkv/common.conf"""
 
@@ -57,7 +58,7 @@ USERS = """\
 USERS
 
 `user NAME RULES` adds a user, with rules as in ACL SETUSER. Like the directives of the scope `cluster`, users \
-belong to the cluster: these lines count when it is created, and after an edit (see edit-quorum).
+belong to the cluster: these lines apply when it is created, and after an edit (see edit-quorum).
 
     user alice on #<SHA-256 of the password> ~app:* +@all -@dangerous"""
 

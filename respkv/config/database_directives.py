@@ -24,8 +24,8 @@ class Databases:
 
     consistency = PerDatabase(Choice("", choices=(AVAILABLE, LINEARIZABLE)), is_shared=False)
     """With `linearizable`, a majority of the replicas decides each command, and the minority refuses them. Unset is
-    `available`. It can only change while the database is empty and all members are up. In a file, it only counts when
-    the cluster is founded. A spread database 0 is divided into db0-shards."""
+    `available` (eventually consistent). It can only change while the database is empty and all members are up. In a
+    file, it only applies when the cluster is created. A distributed database 0 is divided into db0-shards."""
     read_quorum = PerDatabase(Quorum(""))
     """R for the keys of this database, instead of read-quorum."""
     write_quorum = PerDatabase(Quorum(""))

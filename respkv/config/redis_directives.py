@@ -64,7 +64,7 @@ def _shutdown_flag_problem(word: str) -> str:
 
 
 class Files:
-    """A node keeps its data in its own log and tables, also when it stops. It checks whatever RESTORE is given."""
+    """A node keeps its data in its commit log and RocksDB, also when it stops. It checks whatever RESTORE is given."""
 
     aof_disable_auto_gc = YesNo("no")
     aof_load_corrupt_tail_max_size = _count("0")
