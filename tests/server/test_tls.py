@@ -121,7 +121,7 @@ def test_cipher_suites_are_accepted_if_they_exclude_nothing(authority: Authority
 
 @pytest.mark.slow
 def test_the_file_of_the_manual_restricts_cipher_suites(authority: Authority) -> None:
-    blocks = (ROOT / "docs/security.md").read_text().split("```")
+    blocks = (ROOT / "docs/reference/configuration.md").read_text().split("```")
     (text,) = [block.removeprefix("text\n") for block in blocks if "Ciphersuites =" in block]
     file = authority.folder / "openssl.cnf"
     file.write_text(text)
