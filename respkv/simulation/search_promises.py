@@ -1,4 +1,4 @@
-"""Checks the replies of queries against the table "What a query sees" in docs/search.md.
+"""Checks the replies of queries against docs/search.md#what-a-query-sees and docs/reference/search.md#guarantees.
 
 These are the queries that ran during the load. Each reply is compared with the states that its documents may have had
 at that time (see `search_story`).

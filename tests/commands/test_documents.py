@@ -328,7 +328,7 @@ CONCURRENT = [
     ("TOGGLE $.t", "TOGGLE $.t", '{"t":false}'),
     ("NUMMULTBY $.n 2", "NUMMULTBY $.n 3", '{"n":3}'),
 ]
-"""What one side does, what the other does later, and the members that differ afterwards, as in docs/documents.md."""
+"""What one side does, what the other does later, and the members that then differ, as in docs/reference/json.md."""
 
 
 @pytest.mark.slow
