@@ -4,7 +4,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev &
 COPY pyproject.toml LICENSE /opt/respkv/
 COPY tools/wheel_hook.py /opt/respkv/tools/
 # For `respkv conf`. They are named one by one, because conf/ may hold your secrets too.
-COPY conf/respkv.conf conf/respkv.service conf/respkv@.service conf/grafana.json /opt/respkv/conf/
+COPY conf/respkv.conf conf/respkv.service conf/respkv@.service conf/grafana.json conf/alerts.yml /opt/respkv/conf/
 COPY conf/Dockerfile conf/compose.yaml conf/kubernetes.yaml /opt/respkv/conf/
 COPY conf/helm /opt/respkv/conf/helm
 COPY respkv /opt/respkv/respkv

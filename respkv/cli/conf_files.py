@@ -21,6 +21,7 @@ PURPOSES: Final = {
     "kubernetes.yaml": "three nodes for Kubernetes",
     "helm": "the Helm chart, a folder",
     "grafana.json": "a dashboard for Grafana",
+    "alerts.yml": "alerting rules for Prometheus",
 }
 _OF_THE_CHART: Final = ("Chart.yaml", "values.yaml", "values.schema.json", "directives.txt", "templates/*")
 
