@@ -21,8 +21,8 @@
 `key`               shows where a key is stored and what each replica holds
 `top_keys`          shows the hot and the large keys
 `ring_changes`      lets nodes leave, and first shows what would move
-`cut_off`           refuses to give up nodes that run behind a network cut
-`repair`            compares replicas and shows the progress
+`cut_off`           refuses to give up nodes that run behind a network partition
+`repair`            compares replicas, or has a node rebuilt
 `adopt`             makes copied or restored directories a cluster of their own
 `conf`              prints the files for configuration and deployment
 `conf_files`        lists these files

@@ -46,14 +46,15 @@ AGE_MAX_S: Final = 300
 
 
 def run_archive(
-    url: Annotated[str, typer.Argument(metavar="URL", help="The `archive-url` of the nodes: a folder, or s3://...")],
+    url: Annotated[str, typer.Argument(metavar="URL", help="The `archive-url` of the nodes: a directory, or s3://...")],
     *,
     verify: Annotated[bool, typer.Option("--verify", help="Read everything, and check it.")] = False,
     rdb: Annotated[
-        Path | None, typer.Option(metavar="FILE", show_default=False, help="Write the keys of a time into this file.")
+        Path | None,
+        typer.Option(metavar="FILE", show_default=False, help="Write one point in time into this RDB file."),
     ] = None,
     conf: Annotated[
-        bool, typer.Option("--conf", help="Print the users and shared directives of a time, as lines of respkv.conf.")
+        bool, typer.Option("--conf", help="Print the users and shared directives, as lines of respkv.conf.")
     ] = False,
     at: AtOption = None,
     cluster: ClusterOption = None,
@@ -66,15 +67,16 @@ def run_archive(
             min=0,
             metavar="SECONDS",
             show_default=str(AGE_MAX_S),
-            help="With --verify: how old the latest time may be. 0 allows any age, for a cluster that was stopped.",
+            help="With --verify: the maximum age of the latest point. 0 allows any age, for a stopped cluster.",
         ),
     ] = None,
 ) -> int:
-    """Show which times can be restored from an archive, and when databases were flushed. No node has to run.
+    """Show the points in time that an archive can restore, or verify it.
 
-    `respkv restore URL --at TIME` brings such a time back. --rdb and --conf take the latest one, unless --at is given.
+    It also shows when databases were flushed. No node has to run. `respkv restore URL --at TIME` restores such a point.
+    --rdb and --conf take the latest one, unless --at is given.
 
-    Exit code 0: all is well; 1: nothing can be restored, or something is damaged, missing or foreign, and was named.
+    Exit code 0: all is well; 1: nothing can be restored, or something is damaged, missing or foreign, and was reported.
     With --verify also if `--at latest` would be refused, or is too old.
     """
     if verify + conf + (rdb is not None) > 1 or (at is not None and not conf and rdb is None):

@@ -13,7 +13,7 @@ from respkv.backup.archive.urls import open_storage
 from respkv.backup.archived import Archived
 from respkv.cli.copy_commands import TERMINAL
 from respkv.cli.extras import install_command
-from respkv.cli.output import progress_bar
+from respkv.cli.output import ADVANCED, progress_bar
 from respkv.errors import RefusedError
 
 LATEST: Final = "latest"
@@ -28,7 +28,7 @@ AtOption = Annotated[
 ]
 ClusterOption = Annotated[
     str | None,
-    typer.Option("--cluster", metavar="ID", show_default=False, help="Whose data, if the archive has several."),
+    typer.Option("--cluster", metavar="ID", show_default=False, help="The cluster id, if the archive has several."),
 ]
 ChainsOption = Annotated[
     str | None,
@@ -36,13 +36,18 @@ ChainsOption = Annotated[
         "--chains",
         metavar="ID,ID,...",
         show_default=False,
-        help="Use only these chains, if copies of the nodes' directories have shipped to the archive, too.",
+        help="Use only these chains, if copies of the nodes' directories have uploaded to the archive, too.",
+        rich_help_panel=ADVANCED,
     ),
 ]
 OccurrenceOption = Annotated[
     int | None,
     typer.Option(
-        min=1, metavar="N", show_default=False, help="Which moment --at means, if the clocks have jumped around it."
+        min=1,
+        metavar="N",
+        show_default=False,
+        help="Which point in time --at means, if the clocks have jumped around it.",
+        rich_help_panel=ADVANCED,
     ),
 ]
 

@@ -20,17 +20,17 @@ def run_backup(
     address: Address,
     path: Annotated[Path, typer.Argument(metavar="FILE", help="It is replaced once the new one is complete.")],
 ) -> int:
-    """Write the keys of all databases of the cluster, with their expiry, and its functions and indexes into a file.
+    """Write a snapshot of the whole cluster into an RDB file.
 
-    Redis and its tools can read it, too. The file has the data of one moment, with all writes that were acknowledged
-    before. If the cluster or the user does not allow that, the keys are read one by one, and a warning says why.
-    Settings and the members of the cluster are not saved.
+    The file has the keys of all databases with their TTLs, the functions, and the index definitions. Redis and its
+    tools can read it, too. It holds one point in time, with all writes that were acknowledged before. If the cluster or
+    the user's permissions do not allow that, the keys are read one by one, and a warning says why. Settings and the
+    members of the cluster are not saved.
 
     If too many nodes are down, the backup fails after half a minute of retries, and FILE stays as it was. The format
-    has no place for concurrent values: FILE gets the newest one, and such keys are named.
+    has no place for siblings (concurrent values): FILE gets the newest one, and such keys are reported.
 
-    Exit code 0: everything was saved, whole; 1: something was not, and the reason was shown; 2: the node did not
-    answer.
+    Exit code 0: everything was saved; 1: something was not, and the reason was shown; 2: the node did not answer.
     """
     if path.exists() and not path.is_file():
         raise RefusedError(f"cannot write {path}: it exists, and is not a regular file")

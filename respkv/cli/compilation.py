@@ -26,7 +26,7 @@ UNCOMPILED = "uncompiled code, which is up to 2.5 times slower"
 
 
 def run_compile() -> int:
-    """Compile the files that every request passes through, with mypyc and the system's C compiler.
+    """Compile the hot path for speed, with mypyc and the system's C compiler.
 
     Nodes work without this, but more slowly. `respkv up` does it in the background. After an edit or an upgrade it has
     to be done again; until then nodes run the sources. The first lines of a node's log and `INFO respkv` say which it

@@ -17,12 +17,12 @@ def show_conf(
     name: Annotated[str | None, typer.Argument(metavar="[NAME]", show_default=False)] = None,
     to: Annotated[
         Path | None,
-        typer.Option(metavar="FOLDER", help="Write the file or the chart into this folder, or all files without NAME."),
+        typer.Option(metavar="DIR", help="Write the file or the chart into this directory, or all files without NAME."),
     ] = None,
 ) -> int:
     """List the files for configuration, systemd, Docker, Kubernetes and Grafana, or print one.
 
-    Exit code 0: done; 1: there is no such file, or the folder has another one of that name.
+    Exit code 0: done; 1: there is no such file, or the directory has a different file of that name.
     """
     if name is None and to is None:
         width = max(map(len, PURPOSES))

@@ -11,7 +11,7 @@ from typing import Annotated, Final
 import typer
 from rich.text import Text
 
-from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, complain, print_parts, progress_bar, say
+from respkv.cli.output import ADVANCED, EXIT_OK, EXIT_PROBLEM, complain, print_parts, progress_bar, say
 from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally
 from respkv.databases import DATABASES
@@ -31,6 +31,7 @@ BitmapsOption = Annotated[
     typer.Option(
         metavar="PATTERN",
         help="Store long strings whose names match as bitmaps, which need not fit in memory.",
+        rich_help_panel=ADVANCED,
         show_default="none",
     ),
 ]

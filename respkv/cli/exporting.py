@@ -21,15 +21,25 @@ from respkv.errors import RefusedError
 
 ADVICE = "`--database N --into M` copies one database into another, and `--prefix` keeps its keys apart"
 
+DatabaseOption = Annotated[
+    int | None,
+    typer.Option(
+        "--database",
+        "--db",
+        "-n",
+        min=0,
+        max=DATABASES - 1,
+        help="Only this database of the cluster.",
+        show_default="all",
+    ),
+]
+
 
 def run_export(
     address: Address,
     url: UrlArgument,
     *,
-    database: Annotated[
-        int | None,
-        typer.Option(min=0, max=DATABASES - 1, help="Only this database of the cluster.", show_default="all"),
-    ] = None,
+    database: DatabaseOption = None,
     into: IntoOption = None,
     match: MatchOption = None,
     prefix: PrefixOption = "",
@@ -50,10 +60,10 @@ def run_export(
     """Copy the keys, functions and indexes of the cluster to a Redis, a Valkey, a Redis Cluster or another respkv.
 
     All databases are copied and keep their numbers. --database copies one into database 0, or into that of --into or of
-    the URL. Of a Redis Cluster, name any node. A database that holds keys is refused without --replace.
+    the URL. For a Redis Cluster, give any node. A database that holds keys is refused without --replace.
 
-    Every key is read back and compared. Without --follow, the writers must have stopped. With it, the export goes on
-    copying what changes. When it says that it has caught up, stop the writers and press Ctrl-C.
+    Every key is read back and compared. Without --follow, the writers must have stopped. With it, the export continues
+    to copy changes. When it says that it has caught up, stop the writers and press Ctrl-C.
 
     With rediss://, --cacert, --cert and --key also apply to the target. To use other files there, add
     `?ssl_ca_certs=FILE&ssl_certfile=FILE&ssl_keyfile=FILE` to the URL.

@@ -45,7 +45,7 @@ UrlArgument = Annotated[
 MatchOption = Annotated[
     str | None, typer.Option(help="Only keys that match this pattern, and no functions or indexes.", show_default="all")
 ]
-PrefixOption = Annotated[str, typer.Option(help="Text to put before each name.", show_default="none")]
+PrefixOption = Annotated[str, typer.Option(help="A prefix to add to each key.", show_default="none")]
 FollowOption = Annotated[
     bool, typer.Option("--follow", help="Keep copying what changes, including deletions, until Ctrl-C.")
 ]
@@ -75,24 +75,24 @@ def run_import(
     replace: ReplaceOption = False,
     replace_all: ReplaceAllOption = False,
 ) -> int:
-    """Copy the keys of a running Redis or Valkey, with their expiry, and its functions and indexes into the cluster.
+    """Copy the keys, TTLs, functions and indexes of a running Redis or Valkey into the cluster.
 
     Without a database in the URL, all databases are copied and keep their numbers. With one, it is copied into database
     0, or into that of --into. The source may be another database of the same cluster.
 
-    Of a Redis Cluster, name any node. Keys in the cluster that have the same names are replaced. What is written to
+    For a Redis Cluster, give any node. Keys in the cluster that have the same names are replaced. What is written to
     Redis meanwhile may be missing, and keys that were deleted since the last run stay.
 
     --follow keeps both sides equal instead. When it says that it has caught up, stop the writers and press Ctrl-C. It
-    copies the rest, and exits with 0 only if both sides are equal. A second Ctrl-C gives up. SIGTERM is like Ctrl-C,
-    but does not wait for writers that are still running.
+    copies the rest, and exits with 0 only if both sides are equal. A second Ctrl-C aborts. SIGTERM is like Ctrl-C, but
+    does not wait for writers that are still running.
 
     With rediss://, --cacert, --cert and --key also apply to the source. To use other files there, add
-    `?ssl_ca_certs=FILE&ssl_certfile=FILE&ssl_keyfile=FILE` to the URL. If its certificates do not name the addresses of
+    `?ssl_ca_certs=FILE&ssl_certfile=FILE&ssl_keyfile=FILE` to the URL. If its certificates do not list the addresses of
     its nodes, add `ssl_check_hostname=false`.
 
-    Exit code 0: everything was copied, whole; 1: something was not, and the reason was shown; 2: a server did not
-    answer.
+    Exit code 0: everything was copied, and with --follow both sides are equal; 1: something was not, and the reason was
+    shown; 2: a server did not answer.
     """
     source = address_in(url, cluster=address)
     origin, cluster = RedisNode(source), RedisNode(address)

@@ -36,12 +36,14 @@ def show_key(
     address: Address,
     key: Annotated[str, typer.Argument(metavar="KEY", help="The key, as you would give it to redis-cli.")],
     *,
-    database: Annotated[int, typer.Option("--db", "-n", min=0, max=DATABASES - 1, help="The key's database.")] = 0,
+    database: Annotated[
+        int, typer.Option("--database", "--db", "-n", min=0, max=DATABASES - 1, help="The key's database.")
+    ] = 0,
     as_json: JsonOption = False,
 ) -> int:
-    """Show where a key is stored, and the version, type, size and time to live on each replica.
+    """Show where a key is stored, and the version, type, size and TTL on each replica.
 
-    Exit code 0: all replicas are in step; 1: some are not; 2: the node did not answer.
+    Exit code 0: all replicas are in sync; 1: some are not; 2: the node did not answer.
     """
     if database:
         check_has_databases(address)

@@ -38,6 +38,8 @@ EXIT_UNREACHABLE = 2
 _SUGGESTED = re.compile(r"(?<![^\s`])respkv (status|repair|leave|cancel|recover|forget|join)\b")
 _TLS_FLAGS = {"ssl_ca_certs": "--cacert", "ssl_certfile": "--cert", "ssl_keyfile": "--key"}
 
+ADVANCED = "Advanced"
+"""The heading in the help for options that are rarely needed."""
 JsonOption = Annotated[bool, typer.Option("--json", help="Print the node's reply as JSON.")]
 
 
@@ -63,6 +65,8 @@ def addressed(text: str, address: Address) -> str:
         words = ["-s", address.options["path"]]
     if "ssl_check_hostname" in address.options:
         words += ["--tls", *(word for name, path in address.tls_files.items() for word in (_TLS_FLAGS[name], path))]
+    if (user := address.options.get("username")) and user != os.environ.get("RESPKV_USER"):
+        words += ["--user", user]
     return _SUGGESTED.sub(lambda found: f"{own_command()} {found[1]} {shlex.join(words)}", text)
 
 

@@ -26,6 +26,7 @@ NO_ANSWER: Final = 2
 OPTIONS: Final = {
     "host": ("RESPKV_HOST", "--host", "-h"),
     "port": ("RESPKV_PORT", "--port", "-p"),
+    "user": ("RESPKV_USER", "--user"),
     "password": ("REDISCLI_AUTH", "--pass", "-a"),
     "socket": ("RESPKV_SOCKET", "--socket", "-s"),
     "tls": ("RESPKV_TLS", "--tls"),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import socket
 from contextlib import suppress
 from typing import Final
@@ -50,8 +49,7 @@ class ProbeConnection:
         self._socket.close()
 
     def log_in(self) -> None:
-        """RESPKV_USER in the environment names the user."""
-        if user := os.environ.get("RESPKV_USER"):
+        if user := self._target.user:
             self.execute_command("AUTH", user, self._target.password)
         elif self._target.password:
             self.execute_command("AUTH", self._target.password)

@@ -30,6 +30,7 @@ class Target:
         self.host = options.get("host", LOOPBACK)
         self.port = int(options.get("port", PORT_WITHOUT_FILE))
         self.socket = options.get("socket", "")
+        self.user = options.get("user", "")
         self.password = options.get("password", "")
         self.password_advice = "Give it with -a, or in REDISCLI_AUTH."
         self.has_tls = "tls" in options

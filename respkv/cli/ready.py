@@ -38,8 +38,8 @@ def check_ready(
         typer.Option(
             "--conf",
             metavar="CONF_FILE",
-            help="Take from the node's configuration file what no option or variable says: its address, port, socket, "
-            "files for TLS, and requirepass.",
+            help="Read the address, port, socket, TLS files and requirepass from the node's configuration file. "
+            "Options and environment variables take precedence.",
         ),
     ] = None,
     *,
@@ -48,7 +48,7 @@ def check_ready(
         typer.Option(
             "--wait",
             help="Wait until the next node may be restarted: all nodes are ready, count each other for quorums, and "
-            "lack no writes.",
+            "have caught up on writes.",
         ),
     ] = False,
     timeout_s: Annotated[
@@ -56,9 +56,10 @@ def check_ready(
         typer.Option("--timeout", metavar="SECONDS", min=0, help="With --wait: give up after this time."),
     ] = None,
 ) -> int:
-    """Check whether this node serves clients: it belongs to a cluster, has its data, and reaches quorums.
+    """Check whether a node can serve clients (a readiness probe).
 
-    If some keys have no quorum because a minority of the nodes is down, the others stay ready.
+    A node is ready if it belongs to a cluster, has its data, and reaches quorums. If some keys have no quorum because a
+    minority of the nodes is down, the other nodes stay ready.
 
     Exit code 0: it is ready; 1: it is not, for the reason that is printed; 2: it did not answer, or refused the
     password.

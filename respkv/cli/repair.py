@@ -1,17 +1,19 @@
-"""`respkv repair`: compares replicas and shows the progress."""
+"""`respkv repair` compares replicas and shows the progress. `respkv rebuild` replaces all data of one node."""
 
 from __future__ import annotations
 
 import time
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
 import typer
 from rich.text import Text
 
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, JsonOption, print_json, print_parts, progress_bar
+from respkv.cli.ring_changes import NODE_HELP, Proposal, find, status_of
 from respkv.client.connection import Address, connect, explained, report_of
 from respkv.client.units import show_bytes
+from respkv.errors import RefusedError
 from respkv.repair.anti_entropy.schedule import Progress
 
 POLL_S = 0.2
@@ -28,13 +30,14 @@ class Told(msgspec.Struct, frozen=True):
 def run_repair(
     address: Address,
     *,
-    partition: Annotated[int | None, typer.Option(min=0, help="Only this partition.", show_default="all")] = None,
+    partition: Annotated[int | None, typer.Option(min=0, help="Only this ring partition.", show_default="all")] = None,
     node: Annotated[
-        str | None, typer.Option(help="Only the pairs of this node: its id, or HOST:PORT.", show_default="all")
+        str | None,
+        typer.Option(help="Only compare this node with its peers: its id, or HOST:PORT.", show_default="all"),
     ] = None,
     as_json: JsonOption = False,
 ) -> int:
-    """Compare the replicas of all keys, and send each replica what it lacks.
+    """Run anti-entropy repair: compare all replicas, and fix the differences.
 
     Nodes do this on their own every anti-entropy-interval. This command does it now and waits until it is done.
 
@@ -55,6 +58,28 @@ def run_repair(
     else:
         print_parts(*map(Text, summary(told)))
     return EXIT_PROBLEM if told.unreached or told.total.failures else EXIT_OK
+
+
+def rebuild(client: Any, name: Annotated[str, typer.Argument(metavar="NODE", help=NODE_HELP)]) -> Proposal:
+    """Replace all data of a node with a fresh copy from the other replicas.
+
+    Use it if you do not trust the node's data. The node sets its data aside, restarts, and is not ready until it has
+    copied everything. A node that is down does this when it returns.
+
+    More than half of the nodes must be up, and a running node must have delivered its hints. The cluster refuses if
+    the other replicas might lack an acknowledged write. --plan does not check these conditions.
+    """
+    node = find(status_of(client).nodes, name)
+    if node.has_left:
+        raise RefusedError(f"{node.name} has left, and holds no data to rebuild")
+    when = "when it returns" if node.state == "down" else "now"
+    effect = "will set its data aside, restart, and copy everything from the other replicas"
+    return Proposal(
+        [Text(f"{node.name} ({Address(node.host, node.port)}) {effect}.")],
+        f"Rebuild {node.name} {when}?",
+        ["REBUILD", node.id],
+        f"The rebuild of {node.name} starts {when}. To watch it: respkv status",
+    )
 
 
 def shown(told: Told) -> tuple[float, float]:

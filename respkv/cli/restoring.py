@@ -62,27 +62,29 @@ def run_restore(  # noqa: PLR0913 - one for each option
     at: AtOption = None,
     may_replace: Annotated[
         bool,
-        typer.Option("--replace", help="Keep the keys that the databases hold. Restored keys replace them."),
+        typer.Option("--replace", help="Keep existing keys, and overwrite those that are restored."),
     ] = False,
-    database: Annotated[int | None, typer.Option(min=0, help="Only this database.", show_default="all")] = None,
+    database: Annotated[
+        int | None, typer.Option("--database", "--db", "-n", min=0, help="Only this database.", show_default="all")
+    ] = None,
     into: IntoOption = None,
     bitmaps: BitmapsOption = "",
-    is_confirmed: Annotated[bool, typer.Option("--yes", help="With --at: delete without asking.")] = False,
+    is_confirmed: Annotated[bool, typer.Option("--yes", "-y", help="With --at: delete without asking.")] = False,
     cluster: ClusterOption = None,
     chains: ChainsOption = None,
     occurrence: OccurrenceOption = None,
 ) -> int:
-    """Write the keys of a file, or of one time in an archive, into the running cluster.
+    """Restore an RDB file, or a point in time from an archive, into the running cluster.
 
     Each key and search index goes into the database of the same number. For a file, these databases have to be empty,
     because deleted keys would return. With --at, their keys and indexes are deleted first: the command reads all that
-    it needs, names them, and asks. That takes room for about N + 2 copies of the data in TMPDIR.
+    it needs, lists what it will delete, and asks. That takes disk space for about N + 2 copies of the data in TMPDIR.
 
-    Restored keys are new writes: nodes that were away, and return with older data, do not undo them. The command can be
-    run again. What respkv cannot hold, such as time series, is named, and the rest is restored.
+    Restored keys are new writes: nodes that were down, and return with older data, do not undo them. The command can be
+    run again. What respkv cannot hold, such as time series, is reported, and the rest is restored.
 
-    Exit code 0: everything was restored, whole; 1: something was not, or the archive has a fault, and the reason was
-    shown; 2: the node did not answer.
+    Exit code 0: everything was restored; 1: something was not, or the archive has a fault, and the reason was shown; 2:
+    the node did not answer.
     """
     request = going_back.request_for(str(source), at=at, cluster=cluster, chains=chains, occurrence=occurrence)
     target = RedisNode(address)

@@ -1,6 +1,6 @@
 """The commands that change the ring, such as `respkv leave`: show what would change, ask, and start it.
 
-Data moves afterwards, while clients go on. A plan is only carried out if the ring is still the one that it was made
+Data moves afterwards, while clients continue. A plan is only carried out if the ring is still the one that it was made
 for.
 """
 
@@ -11,6 +11,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Annotated, Any, NamedTuple
 
+import msgspec
 import redis
 import typer
 from rich.console import RenderableType
@@ -27,7 +28,7 @@ from respkv.config.founders import parse_founder
 from respkv.errors import RefusedError
 
 EXIT_CODES = "Exit code 0: started, or only shown; 1: nothing was changed; 2: the node did not answer."
-NODE_HELP = "A node is named by its id, the beginning of it, or HOST:PORT."
+NODE_HELP = "Give a node's id, a prefix of the id, or HOST:PORT."
 NODES_HELP = f"{NODE_HELP} The name of a region stands for all its nodes."
 
 
@@ -58,7 +59,7 @@ def run_change(
     *,
     address: Address,
     only_plan: Annotated[bool, typer.Option("--plan", help="Only show what would change.")] = False,
-    is_sure: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
+    is_sure: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> int:
     """Show what a command proposes, ask the user, and make the change."""
     with explained(address), connect(address) as client:
@@ -92,9 +93,9 @@ def is_confirmed(question: str) -> bool:
 
 
 def leave(client: Any, nodes: Annotated[list[str], typer.Argument(metavar="NODE...", help=NODES_HELP)]) -> Proposal:
-    """Move all data of some nodes to the others, so that they can be stopped. Clients notice nothing.
+    """Decommission nodes: move their data to the others, so that they can be stopped.
 
-    A whole region can leave, too. Move its clients to another region first.
+    The cluster stays available meanwhile. A whole region can leave, too. Move its clients to another region first.
     Nodes that are down can leave, too: the other replicas have their data.
     """
     members = status_of(client).nodes
@@ -123,7 +124,7 @@ def replace(
     old: Annotated[str, typer.Argument(metavar="OLD", help=f"The node that leaves. {NODE_HELP}")],
     new: Annotated[str, typer.Argument(metavar="NEW", help="The node that takes its place.")],
 ) -> Proposal:
-    """Let a node leave, after making sure that another one has joined.
+    """Decommission a node, after checking that its replacement has joined.
 
     Start the new node first, with the address of a member in `cluster-nodes`. If the old node is down, the new one gets
     its data in one step.
@@ -148,10 +149,40 @@ def replace(
     return leave(client, [old])
 
 
-def rebalance(client: Any) -> Proposal:
-    """Move data from nodes that hold more than their share to those that hold less, and spread copies over machines.
+def weight(
+    client: Any,
+    name: Annotated[str, typer.Argument(metavar="NODE", help=NODE_HELP)],
+    value: Annotated[int, typer.Argument(metavar="WEIGHT", help="From 1 to 1000. A new node has 1.")],
+) -> Proposal:
+    """Set how much data a node holds, relative to the others.
 
-    Nodes that join and leave need no such command.
+    A node with weight 2 gets about twice the share of a node with weight 1, but at most one replica of each key.
+    A node that has left joins again when it is given a weight.
+    """
+    if value == 0:
+        raise RefusedError("the weight must be at least 1. To move all data off a node, use `respkv leave`")
+    members = status_of(client).nodes
+    node = find(members, name)
+    command = ["WEIGHT", node.id, str(value)]
+    plan = report_of(client, Plan, *command, "PLAN")
+    shown = plan_table(plan)
+    if node.standing in {"leaving", "left"}:
+        shown.append(warning(f"{node.name} was told to leave. This makes it a member again"))
+        members = [msgspec.structs.replace(each, standing="joining") if each is node else each for each in members]
+    awaited, moves = when_data_moves(members)
+    outcome = f"{moves} To watch it: respkv status" if plan.copies or plan.database_copies else "No data has to move."
+    return Proposal(
+        shown + awaited,
+        f"Set the weight of {node.name} to {value}?",
+        [*command, "EPOCH", str(plan.epoch)],
+        f"{node.name} has weight {value}. {outcome}",
+    )
+
+
+def rebalance(client: Any) -> Proposal:
+    """Give each node its share of the data, and separate replicas that share a machine.
+
+    The cluster rebalances by itself when nodes join or leave.
     """
     plan = report_of(client, Plan, "REBALANCE", "PLAN")
     if not plan.copies and not plan.database_copies:
@@ -166,9 +197,10 @@ def rebalance(client: Any) -> Proposal:
 
 
 def cancel(client: Any) -> Proposal:
-    """Take back the present change: nodes that were joining stay out, and those that were leaving stay.
+    """Cancel the membership change that is in progress.
 
-    This is possible until reads use the new copies.
+    Nodes that were joining stay out, and nodes that were leaving stay in. This is possible until reads use the new
+    replicas.
     """
     status = status_of(client)
     change = status.cluster.change
@@ -207,12 +239,16 @@ def recover(
     names: Annotated[list[str], typer.Argument(metavar="NODE...", help=f"All lost nodes. {NODES_HELP}")],
     *,
     is_without: Annotated[
-        bool, typer.Option("--without", help="Says that these nodes are the lost ones, not those that remain.")
+        bool,
+        typer.Option(
+            "--without", help="Required. It confirms that these nodes are the lost ones, not those that remain."
+        ),
     ] = False,
 ) -> Proposal:
-    """Go on without lost nodes or regions, if the others are no majority: `respkv recover --without NODE...`.
+    """Continue without permanently lost nodes or regions, if no majority remains.
 
-    Data of which only the lost nodes had replicas is gone. Stop their machines first: it refuses if one answers.
+    Run it as `respkv recover --without NODE...`. Data whose replicas were all on those nodes is lost. Stop their
+    machines first, to prevent a split brain: the command refuses if one of them answers.
     """
     if not is_without:
         raise typer.BadParameter("say --without before the nodes that are lost")
@@ -237,10 +273,10 @@ def recover(
 
 
 def found(client: Any) -> Proposal:
-    """Begin a new cluster with an empty node. Others that know its address join it.
+    """Bootstrap a new cluster from one empty node.
 
-    Nodes that can reach each other do this by themselves. It is needed for a first node that knows no others, and if a
-    node in `cluster-nodes` is lost for ever.
+    Other nodes that know its address then join it. Nodes that can reach each other create a cluster by themselves. This
+    command is needed for a first node that knows no others, and if a node in `cluster-nodes` is permanently lost.
     """
     status = status_of(client)
     if status.cluster.epoch:
@@ -254,7 +290,7 @@ def join(
     client: Any,
     member: Annotated[str, typer.Argument(metavar="MEMBER", help="Any node of the cluster: HOST:PORT[@CLUSTER-PORT].")],
 ) -> Proposal:
-    """Let the node at --host and --port join the cluster of another one. It must hold no keys.
+    """Add the empty node at --host and --port to the cluster of MEMBER.
 
     Nodes that have a member in their `cluster-nodes` join by themselves.
     """

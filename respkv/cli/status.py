@@ -48,11 +48,13 @@ def show_status(
     ] = False,
     as_json: JsonOption = False,
 ) -> int:
-    """Show each node: state, share of the ring, keys, bytes, hints stored for it, phi, uptime, release and archive.
+    """Show the health of the nodes and the databases.
 
-    A second table has the databases in use: consistency, leader, replicas, quorums, keys, and the size of one copy.
-    With several regions, another one has their copies, keys, and the lag of their writes on the way to each other one.
-    Then follow how many failures each database survives, memory, indexes, and the times that can be restored.
+    The first table has each node: state, share of the ring, keys, bytes, hints stored for it, phi (how strongly the
+    failure detector suspects it), uptime, release and archive. A second table has the databases in use: consistency,
+    leader, replicas, quorums, keys, and the size of one copy. With several regions, another one has their replicas,
+    keys, and replication lag. The last lines show how many failures each database survives, memory, indexes, and the
+    points in time that can be restored.
 
     Exit code 0: all nodes are up; 1: some are not, an internal error repeats on one, or --strict has found a warning;
     2: the node did not answer.

@@ -30,7 +30,8 @@ KEY_CHARACTERS_MAX: Final = 100
 
 CountOption = Annotated[int, typer.Option(min=1, max=COUNT_MAX, help="How many keys to list.")]
 DatabaseOption = Annotated[
-    int | None, typer.Option("--db", "-n", min=0, max=DATABASES - 1, help="Only the keys of this database.")
+    int | None,
+    typer.Option("--database", "--db", "-n", min=0, max=DATABASES - 1, help="Only the keys of this database."),
 ]
 NodeOption = Annotated[str | None, typer.Option(help="Only the keys that this node holds: its id or address.")]
 
@@ -44,7 +45,7 @@ def show_hot(
     node: NodeOption = None,
     as_json: JsonOption = False,
 ) -> int:
-    """Count for some seconds, and show the keys that are read and written most often.
+    """Watch the traffic for some seconds, and show the hot keys.
 
     Exit code 0: all nodes have counted; 1: the list is partial; 2: the node did not answer.
     """

@@ -52,8 +52,8 @@ RegionsOption = Annotated[
     typer.Option(
         min=1,
         max=len(REGION_NAMES),
-        help="How many regions, with a slow link between them.",
-        show_default="1, or what the folder holds",
+        help="How many regions, with a simulated WAN link between them.",
+        show_default="1, or as stored in DIR",
     ),
 ]
 AllPortsOption = Annotated[
@@ -70,7 +70,7 @@ RoundTripOption = Annotated[
         max=ROUND_TRIP_MS_MAX,
         metavar="MS",
         help="The round trip between regions, in milliseconds.",
-        show_default="80, or what the folder holds",
+        show_default="80, or as stored in DIR",
     ),
 ]
 
@@ -84,7 +84,7 @@ def run_cluster(
             min=1,
             max=NODES_MAX,
             help="How many nodes, in each region.",
-            show_default="5, 3 with regions, or what the folder holds",
+            show_default="5, 3 with regions, or as stored in DIR",
         ),
     ] = None,
     regions: RegionsOption = None,
@@ -97,18 +97,18 @@ def run_cluster(
             help=(
                 "The first node's port; the others follow. Each node also takes its port + 10000, for the other nodes."
             ),
-            show_default="7001, or what the folder holds",
+            show_default="7001, or as stored in DIR",
         ),
     ] = None,
-    folder: Annotated[Path, typer.Option("--dir", help="Where the data is kept.")] = Path("respkv-data"),
+    folder: Annotated[Path, typer.Option("--dir", help="The data directory.")] = Path("respkv-data"),
     all_ports: AllPortsOption = False,
     restart: Annotated[
-        bool, typer.Option("--restart", help="Start nodes again that die, but not those that were told to stop.")
+        bool, typer.Option("--restart", help="Restart nodes that crash, but not those that were told to stop.")
     ] = False,
 ) -> int:
     """Run a local cluster until Ctrl-C: one process per node, on consecutive ports.
 
-    Each node has its own folder and respkv.conf under DIR. A cluster that is started again with the same DIR has its
+    Each node has its own directory and respkv.conf under DIR. A cluster that is started again with the same DIR has its
     old data. Directives (--directive value ...) are written into each node's respkv.conf and stay there: `respkv up
     --write-quorum all --maxmemory 100mb`. A value that differs from the files changes the cluster, as CONFIG SET would.
 

@@ -4,9 +4,11 @@ import socket
 
 import pytest
 import redis
+import typer
+from rich.text import Text
 
 from respkv import __version__
-from respkv.cli.app import COMMANDS
+from respkv.cli.app import COMMANDS, app_with
 from respkv.client.connection import Address, UnreachableError, explained
 from tests.support.command_line import respkv
 
@@ -53,3 +55,30 @@ def test_an_unreachable_node_means_exit_code_2(line: str, capsys: pytest.Capture
 def test_a_wrong_way_to_log_in_is_explained(error: Exception, said: str) -> None:
     with pytest.raises(UnreachableError, match=said), explained(Address("127.0.0.1", 1)):
         raise error
+
+
+@pytest.mark.parametrize(
+    ("words", "in_order"),
+    [
+        ([], ["─ Run", "─ Inspect", "─ Change the members", "weight", "─ Emergency", "rebuild", "─ Setup"]),
+        (["restore"], ["─ Options", "--yes", "─ Advanced", "--bitmaps", "--chains", "─ Connection", "--user"]),
+    ],
+)
+def test_the_command_help_shows_groups(
+    words: list[str], in_order: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert respkv("help", *words) == 0
+    text = Text.from_ansi(capsys.readouterr().out).plain
+    assert sorted(in_order, key=text.index) == in_order
+
+
+def test_help_refuses_an_unknown_command(capsys: pytest.CaptureFixture[str]) -> None:
+    assert respkv("help", "nothing") == 2
+    assert "No such command" in capsys.readouterr().err
+
+
+def test_an_option_has_the_same_spellings_in_all_commands() -> None:
+    for name, command in typer.main.get_command(app_with(COMMANDS)).commands.items():
+        flags = {flag for parameter in command.params for flag in parameter.opts}
+        for related in ({"--database", "--db", "-n"}, {"--yes", "-y"}, {"--user", "--pass"}):
+            assert flags & related in (set(), related), name

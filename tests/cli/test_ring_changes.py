@@ -7,6 +7,7 @@ import io
 import pytest
 
 from respkv.cli.output import print_parts
+from respkv.cli.repair import rebuild
 from respkv.cli.ring_changes import (
     Proposal,
     cancel,
@@ -19,6 +20,7 @@ from respkv.cli.ring_changes import (
     recover,
     replace,
     status_of,
+    weight,
 )
 from respkv.cli.status_warnings import warnings
 from respkv.errors import RefusedError
@@ -249,3 +251,35 @@ def test_nodes_with_the_only_copies_are_not_advised_to_leave(capsys: pytest.Capt
     assert "respkv leave" not in line
     said = " ".join(shown(leave(client, [world.addresses[2].node]), capsys)[-1])
     assert said.endswith("leave and are down. That data is lost unless one returns")
+
+
+def test_a_weight_gives_a_node_the_share_that_the_plan_shows(capsys: pytest.CaptureFixture[str]) -> None:
+    world = World(3, replication_factor="1")
+    client, node = Client(world), world.addresses[0].node
+    with pytest.raises(RefusedError, match="respkv leave"):
+        weight(client, node, 0)
+    assert weight(client, node, 1).done.endswith("No data has to move.")
+    proposal = weight(client, "127.0.0.1:7001", 2)
+    assert proposal.command == ["WEIGHT", node, "2", "EPOCH", "1"]
+    (planned,) = [line[3] for line in shown(proposal, capsys) if "127.0.0.1:7001" in line]
+    assert float(planned.removesuffix("%")) == pytest.approx(50, abs=5)
+    client.execute_command("RESPKV", *proposal.command)
+    world.run(20.0)
+    assert [line[2] for line in shown(weight(client, node, 1), capsys) if "127.0.0.1:7001" in line] == [planned]
+
+
+def test_weight_and_rebuild_notice_that_a_node_is_down_or_has_left(capsys: pytest.CaptureFixture[str]) -> None:
+    world = World(4)
+    client, node = Client(world), world.addresses[3].node
+    assert rebuild(client, "127.0.0.1:7004").command == ["REBUILD", node]
+    assert "starts now" in rebuild(client, node).done
+    world.crash(3)
+    world.run(8.0)
+    assert "starts when it returns" in rebuild(client, node).done
+    client.execute_command("RESPKV", *leave(client, [node]).command)
+    world.run(20.0)
+    with pytest.raises(RefusedError, match="has left, and holds no data"):
+        rebuild(client, node)
+    proposal = weight(client, node, 1)
+    assert " ".join(shown(proposal, capsys)[-2]).endswith("This makes it a member again")
+    assert f"Data moves once {node[:8]} is back" in proposal.done
