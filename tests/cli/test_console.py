@@ -137,9 +137,9 @@ def test_a_cut_between_regions_is_one_event_and_is_not_healed_by_silence():
     deaf = reading(respkv_node0="id=z,state=down")
     cut, whole = {"x": deaf, "y": deaf, "z": reading()}, dict.fromkeys("xyz", reading())
     assert [sample(*nodes, **each) for each in (cut, whole, cut)] == [[], [], []]
-    assert sample(*nodes, **cut) == ["eu and us do not hear each other"]
+    assert sample(*nodes, **cut) == ["eu and us cannot reach each other"]
     assert sample(*nodes, x=deaf, y=deaf) == sample(*nodes, **cut) == []
-    assert sample(*nodes, **whole) == ["eu and us hear each other again"]
+    assert sample(*nodes, **whole) == ["eu and us reach each other again"]
 
 
 def test_only_the_last_events_are_kept():

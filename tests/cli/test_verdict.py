@@ -56,7 +56,7 @@ def test_a_region_is_only_given_up_if_it_does_not_answer():
         picture = picture_of(scene, first, second)
         verdict = judge(picture, pairs(scene, [0], (1, 2)))
         assert verdict.level == "critical"
-        assert verdict.headline == "eu and us do not hear each other. Commands are refused for database 2 in eu."
+        assert verdict.headline == "eu and us cannot reach each other. Commands are refused for database 2 in eu."
         assert not [note for note in verdict.notes if "gone for good" in note or "leave" in note]
         assert metrics(picture, "database_has") == [
             'database_has_quorum{database="0"} 1.0',

@@ -4,13 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import json
-import os
 import re
 import shutil
-import signal
-import subprocess
-import sys
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -19,37 +14,13 @@ import pytest
 from playwright.sync_api import expect, sync_playwright
 
 from respkv.cli.console.slow_commands import RETRY_S, SlowCommands
-from respkv.cli.processes import dying_with
 from respkv.client.connection import Address, connect
 from tests.support.http_client import request
 from tests.support.supervisor import ask, supervised
-from tools.cluster.harness import HOST, PATIENCE_S, ROOT, Cluster, free_run, wait_until
+from tools.cluster.harness import HOST, PATIENCE_S, Cluster, free_run, wait_until
+from tools.console_picture import OFFLINE, console
 
 pytestmark = pytest.mark.cluster
-
-# Without these, Chromium looks for its maker's servers.
-OFFLINE = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-first-run"]
-
-
-@contextlib.contextmanager
-def console(port: int) -> Iterator[str]:
-    """Run a console for the node on this port, and return the address that it prints."""
-    process = subprocess.Popen(
-        [sys.executable, "-m", "respkv", "console", "-p", str(port), "--listen", "0"],
-        cwd=ROOT,
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        text=True,
-        preexec_fn=dying_with(os.getpid()),  # noqa: PLW1509
-    )
-    with process:
-        try:
-            assert process.stdout is not None
-            yield process.stdout.readline().strip()
-            process.send_signal(signal.SIGINT)
-            assert process.wait(PATIENCE_S) == 0
-        finally:
-            process.kill()
 
 
 def answer(page, question, button):
@@ -198,11 +169,11 @@ def test_a_node_is_killed_and_started_and_the_network_cut_from_the_page(tmp_path
         expect(page.locator("#events li", has_text="quorums")).to_have_text([re.compile("N=3 R=1 W=3 sloppy=yes")])
         expect(page.locator("#chosen")).to_have_text("With R=1 and W=3")
         page.get_by_role("button", name="for 30 seconds").click()
-        answer(page, f"Cut the network between {names[0]} ", "Cut")
-        expect(page.locator("#headline")).to_contain_text("do not hear each other")
+        answer(page, f"Partition the network between {names[0]} ", "Partition")
+        expect(page.locator("#headline")).to_contain_text("cannot reach each other")
         for port, other in ((first, first + 1), (first + 1, first)):
             assert ask(port, "DEBUG", "IGNORE", f"{HOST}:{other}", "0") == b"OK"
-        expect(page.locator("#headline")).not_to_contain_text("do not hear each other")
+        expect(page.locator("#headline")).not_to_contain_text("cannot reach each other")
         page.set_viewport_size({"width": 400, "height": 800})
         assert page.evaluate("document.documentElement.scrollWidth") == 400
         assert errors == []
@@ -235,7 +206,7 @@ def test_the_page_shows_regions_and_their_lag_and_cuts_and_heals_their_link(tmp_
         up.read_until("Cut off from all other regions: us.")
         assert request(place, "/link", ["mars"], X_Console_Token=token) == (409, "there is no such region")
         assert ask(us, "SET", "k", "v") == b"OK"
-        expect(page.locator("#headline")).to_contain_text("eu and us do not hear each other")
+        expect(page.locator("#headline")).to_contain_text("eu and us cannot reach each other")
         away = f'respkv_region_nodes_up{{node="{HOST}:{eu}",to_region="us"}} 0.0'
         wait_until("eu misses us", lambda: away in request(place, "/metrics")[1])
         expect(page.locator("#notes")).to_contain_text("check the network")

@@ -83,8 +83,8 @@ class Events:
         before = sides(self._cuts)
         self._cuts = (self._unheard & (earlier | self._cuts)) | lasting
         after = sides(self._cuts)
-        found: list[Finding] = [("fault", f"{each} do not hear each other") for each in sorted(after - before)]
-        return found + [("recovery", f"{each} hear each other again") for each in sorted(before - after)]
+        found: list[Finding] = [("fault", f"{each} cannot reach each other") for each in sorted(after - before)]
+        return found + [("recovery", f"{each} reach each other again") for each in sorted(before - after)]
 
 
 def _sides(one: Node, other: Node) -> str:

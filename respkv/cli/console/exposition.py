@@ -32,7 +32,7 @@ class Field(NamedTuple):
 
 
 COUNTERS: Final = (
-    Field("respkv_commands", "Commands of clients.", ("total_commands_processed",)),
+    Field("respkv_commands", "Client commands processed.", ("total_commands_processed",)),
     Field("respkv_keys_read", "Keys that clients have read.", ("keyspace_hits", "keyspace_misses")),
     Field("respkv_keys_written", "Keys that were sent to replicas.", ("respkv_writes",)),
     Field("respkv_reads_refused", "Reads of clients refused with NOQUORUM.", ("respkv_reads_refused",)),
@@ -45,9 +45,9 @@ COUNTERS: Final = (
         "Clients that were closed because they read their replies too slowly.",
         ("respkv_clients_closed_for_unread_replies",),
     ),
-    Field("respkv_internal_errors", "Exceptions that no code expected.", ("respkv_internal_errors",)),
-    Field("respkv_read_repairs", "Keys that reads found to differ, and repaired.", ("respkv_read_repairs",)),
-    Field("respkv_keys_repaired", "Keys repaired after comparing hash trees.", ("respkv_keys_repaired",)),
+    Field("respkv_internal_errors", "Unexpected exceptions.", ("respkv_internal_errors",)),
+    Field("respkv_read_repairs", "Keys fixed by read repair.", ("respkv_read_repairs",)),
+    Field("respkv_keys_repaired", "Keys fixed by anti-entropy repair.", ("respkv_keys_repaired",)),
     Field("respkv_collection_merges", "Collections merged with another copy.", ("respkv_collection_merges",)),
     Field(
         "respkv_late_entries_skipped",
@@ -69,7 +69,7 @@ COUNTERS: Final = (
     ),
     Field(
         "respkv_linearizable_proposals",
-        "Batches of writes that this node had a majority decide.",
+        "Batches of writes that this node had a majority decide with Paxos.",
         ("respkv_linearizable_proposals",),
     ),
     Field(
@@ -86,7 +86,7 @@ COUNTERS: Final = (
     Field("respkv_peer_received_bytes", "Bytes received from other nodes.", ("respkv_peer_input_bytes",)),
     Field("respkv_client_sent_bytes", "Bytes sent to clients.", ("total_net_output_bytes",)),
     Field("respkv_client_received_bytes", "Bytes received from clients.", ("total_net_input_bytes",)),
-    Field("respkv_cpu_seconds", "Processor time.", ("used_cpu_sys", "used_cpu_user")),
+    Field("respkv_cpu_seconds", "CPU time.", ("used_cpu_sys", "used_cpu_user")),
 )
 GAUGES: Final = (
     Field("respkv_uptime_seconds", "Time since the start of the process.", ("uptime_in_seconds",)),
@@ -99,10 +99,8 @@ GAUGES: Final = (
     Field("respkv_hints_held", "Hints that this node keeps for others.", ("respkv_hints_held",)),
     Field("respkv_dead_keys", "Tombstones, and expired collections that have to stay.", ("respkv_dead_keys",)),
     Field("respkv_keys_with_siblings", "Keys with several concurrent values.", ("respkv_keys_with_siblings",)),
-    Field("respkv_memory_bytes", "Memory of the process.", ("used_memory_rss",)),
-    Field(
-        "respkv_memory_max_bytes", "What the process should stay below. 0 without maxmemory.", ("used_memory_rss_max",)
-    ),
+    Field("respkv_memory_bytes", "Resident memory (RSS) of the process.", ("used_memory_rss",)),
+    Field("respkv_memory_max_bytes", "The bound on resident memory. 0 without maxmemory.", ("used_memory_rss_max",)),
     Field(
         "respkv_memory_overhead_bytes", "Memory of the process beyond records and indexes.", ("used_memory_overhead",)
     ),
@@ -110,14 +108,14 @@ GAUGES: Final = (
     Field("respkv_maxmemory_bytes", "The directive maxmemory.", ("maxmemory",)),
     Field(
         "respkv_damages",
-        "Damage found on the disk. It stays after a restart, until CONFIG RESETSTAT.",
+        "Corruption found on the disk. It stays after a restart, until CONFIG RESETSTAT.",
         ("respkv_damages",),
     ),
     Field("respkv_index_bytes", "Memory of the search indexes.", ("respkv_index_bytes",)),
     Field("respkv_indexes_building", "Search indexes that this node is building.", ("respkv_indexes_building",)),
     Field("respkv_indexes_lacking", "Search indexes that this node has given up.", ("respkv_indexes_lacking",)),
-    Field("respkv_log_bytes", "Size of the commit log.", ("respkv_disk_log_bytes_on_disk",)),
-    Field("respkv_tables_bytes", "Size of the tables on disk.", ("respkv_disk_tables_bytes_on_disk",)),
+    Field("respkv_log_bytes", "Size of the commit log (the write-ahead log).", ("respkv_disk_log_bytes_on_disk",)),
+    Field("respkv_tables_bytes", "Size of the RocksDB files on disk.", ("respkv_disk_tables_bytes_on_disk",)),
     Field("respkv_disk_free_bytes", "Free space on the disk.", ("respkv_disk_free_bytes",)),
     Field("respkv_loop_lag_seconds", "The longest recent delay of the event loop.", ("respkv_loop_lag_ms",), 1e-3),
     Field(
@@ -130,7 +128,7 @@ GAUGES: Final = (
 OF_FAR_REGIONS: Final = (
     Field(
         "respkv_region_lag_seconds",
-        "The age of the oldest write of this node that another region has not acknowledged.",
+        "Replication lag: the age of the oldest write of this node that another region has not acknowledged.",
         ("lag_ms",),
         1e-3,
     ),
@@ -184,7 +182,7 @@ class _Readings(Collector):
     def collect(self) -> Iterator[Metric]:
         up = GaugeMetricFamily("respkv_up", "Whether the node answers.", labels=["node"])
         waiting = GaugeMetricFamily(
-            "respkv_hints_waiting", "Hints that all nodes together keep for this one.", labels=["node"]
+            "respkv_hints_waiting", "Hints that all other nodes keep for this one.", labels=["node"]
         )
         release = GaugeMetricFamily(
             "respkv_release_info", "1, with the version of respkv as a label.", labels=["node", "release"]
@@ -266,7 +264,7 @@ class _Readings(Collector):
         return least
 
     def _of_archives(self) -> Iterator[Metric]:
-        text = "For how long the archive lacks the writes of this node. Only with archive-url."
+        text = "How far the archive lags behind the writes of this node. Only with archive-url."
         ages = GaugeMetricFamily("respkv_archive_age_seconds", text, labels=["node"])
         text = "1 if this node cannot write its archive, or cannot delete what is too old. Only with archive-url."
         failing = GaugeMetricFamily("respkv_archive_failing", text, labels=["node"])
@@ -295,7 +293,7 @@ class _Readings(Collector):
         size = GaugeMetricFamily("respkv_database_bytes", "Size of one copy of a database.", labels=["database"])
         quorum = GaugeMetricFamily(
             "respkv_database_has_quorum",
-            "Whether all its keys can be read and written, in each region and on each side of a cut.",
+            "Whether all its keys can be read and written, in each region and on each side of a network partition.",
             labels=["database"],
         )
         leader = GaugeMetricFamily(
@@ -303,7 +301,7 @@ class _Readings(Collector):
         )
         linearizable = GaugeMetricFamily(
             "respkv_database_linearizable",
-            "1 if a database is linearizable, 0 if it is available.",
+            "1 if a database is linearizable, 0 if it is eventually consistent.",
             labels=["database"],
         )
         names = {node.id: _label(node) for node in self._nodes if node.state != "down"}

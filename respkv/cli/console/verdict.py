@@ -35,7 +35,7 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 def judge(picture: Picture, separated: Sequence[tuple[str, str]], *, problem: str = "") -> Verdict:
-    """`separated` are the pairs of running nodes that do not hear each other. `problem`: why no node answers."""
+    """`separated` are the pairs of running nodes that cannot reach each other. `problem`: why no node answers."""
     if problem:
         return Verdict("critical", "No node answers.", [problem])
     status = _without_losses(picture.status)
@@ -82,8 +82,8 @@ def _cuts(present: Sequence[Node], separated: Sequence[tuple[str, str]]) -> list
 
     found = sorted({sides(nodes[one], nodes[other]) for one, other in separated if one in nodes and other in nodes})
     if len(found) > CUTS_SHOWN_MAX:
-        return [f"The network is cut: {len(found)} pairs of nodes do not hear each other"]
-    return [f"{each} do not hear each other" for each in found]
+        return [f"Network partition: {len(found)} pairs of nodes cannot reach each other"]
+    return [f"{each} cannot reach each other" for each in found]
 
 
 def _absences(status: Status, present: Sequence[Node]) -> list[str]:

@@ -183,7 +183,7 @@ class Console:
         for node, other in (nodes, reversed(nodes)):
             client = self._sampler.client_of(node.host, node.port)
             await trio.to_thread.run_sync(client.execute_command, "DEBUG", "IGNORE", other.id, CUT_S)
-        self._note(f"cut the network between {nodes[0].name} and {nodes[1].name} for {CUT_S} s")
+        self._note(f"partition the network between {nodes[0].name} and {nodes[1].name} for {CUT_S} s")
 
     async def link(self, request: Request) -> None:
         """Cut off the regions that the request lists, and heal the link of all others."""

@@ -8,16 +8,16 @@ const SPAN_MIN_S = 60, TIME_STEPS_S = [15, 30, 60, 120, 180, 300, 600, 1800, 360
 const CHARTS = [
   ["Requests per second", count, { reads: "reads", writes: "writes" }],
   ["Errors per second", count, { errors: "all", refused: "no quorum", timeouts: "timeouts" }],
-  ["Lag between regions", lag, { lag_ms: "longest" }],
+  ["Replication lag", lag, { lag_ms: "longest" }],
   ["Clients of all nodes", count, { clients: "connected", blocked_clients: "blocked" }],
-  ["Reads wait for R replicas", milliseconds, { reads_p50_ms: "p50", reads_p99_ms: "p99" }],
-  ["Writes wait for W replicas", milliseconds, { writes_p50_ms: "p50", writes_p99_ms: "p99" }],
-  ["Hints that wait for nodes", count, { hints: "hints" }],
+  ["Read quorum latency", milliseconds, { reads_p50_ms: "p50", reads_p99_ms: "p99" }],
+  ["Write quorum latency", milliseconds, { writes_p50_ms: "p50", writes_p99_ms: "p99" }],
+  ["Pending hints", count, { hints: "hints" }],
   ["Memory of all nodes", bytes, { memory_bytes: "memory" }],
-  ["Data on all disks", bytes, { disk_bytes: "log and tables" }],
+  ["Data on all disks", bytes, { disk_bytes: "log and RocksDB" }],
   ["Free disk", bytes, { free_disk_bytes: "on the node with the least" }],
-  ["Copies repaired per second", count, { read_repairs: "by reads", keys_repaired: "by comparing" }],
-  ["Concurrent changes", count, { siblings: "keys with siblings", merges: "merges/s" }],
+  ["Repairs per second", count, { read_repairs: "read repair", keys_repaired: "anti-entropy" }],
+  ["Write conflicts", count, { siblings: "keys with siblings", merges: "merges/s" }],
 ];
 
 let series = { time: [] }, events = [], charts = [];

@@ -33,7 +33,7 @@ async function change(path, body) {
 
 const nodes = () => data.status.nodes;
 
-// --- Cuts between two nodes.
+// --- Network partitions between two nodes.
 
 function showCut() {
   const selects = [find("cut-a"), find("cut-b")], names = nodes().map(nameOf);
@@ -49,9 +49,9 @@ function showCut() {
 async function cut(first, second) {
   if (first === second) return complain("Choose two nodes.");
   const isConfirmed = await confirmed({
-    question: `Cut the network between ${describe(nodeOf(first))} and ${describe(nodeOf(second))}?`,
+    question: `Partition the network between ${describe(nodeOf(first))} and ${describe(nodeOf(second))}?`,
     effect: "They ignore each other for 30 seconds. Commands that need both can time out.",
-    answer: "Cut",
+    answer: "Partition",
   });
   if (isConfirmed) await change("cut", [first, second]);
 }
@@ -72,7 +72,7 @@ function showDatabases() {
     make("td", {}, String(each.number)),
     make("td", { class: "state" }, each.number in data.refusals ? `no\u00a0quorum ${data.refusals[each.number]}` : "serving"),
     make("td", {}, each.consistency),
-    make("td", { class: "extra" }, each.leader ? leaderOf(each) : each.shards.length ? shardsOf(each) : "spread"),
+    make("td", { class: "extra" }, each.leader ? leaderOf(each) : each.shards.length ? shardsOf(each) : "distributed"),
     make("td", { class: "extra" }, names(each.replicas) || "–"),
     make("td", { class: "extra" }, quorumsOf(each)),
     make("td", { class: "extra" }, Object.entries(each.settings).map((pair) => pair.join(" ")).join(", ") || "–"),
@@ -116,7 +116,7 @@ function showRing() {
   const list = keyFound.preference_list.map((id) => nameOf(nodeOf(id))).join(", ");
   const place = keyFound.is_spread ? `Slot ${keyFound.slot}` : `Database ${keyFound.database}`;
   const shard = keyFound.shard === null ? "" : `, shard ${keyFound.shard}`;
-  setText(find("ring-note"), `${place}${shard}, partition ${keyFound.partition}. Preference list: ${list}`);
+  setText(find("ring-note"), `${place}${shard}, ring partition ${keyFound.partition}. Preference list: ${list}`);
   table.tBodies[0].replaceChildren(...keyFound.replicas.map((replica) => make("tr", {},
     make("td", {}, `${data.status.regions.length ? `${replica.region} ` : ""}${rankOf(replica)}`),
     make("td", { class: "name" }, nameOf(nodeOf(replica.id))),
@@ -128,7 +128,7 @@ function showRing() {
 
 function copyOf(replica) {
   const kind = replica.type ?? (replica.version ? "deleted" : "no value");
-  const what = replica.state === "in step" ? kind : replica.state === "stale" ? `older ${kind}` : replica.state;
+  const what = replica.state === "in step" ? kind : replica.state === "stale" ? `stale ${kind}` : replica.state;
   const hints = replica.hints_for.map((id) => nameOf(nodeOf(id))).join(" ");
   const values = replica.siblings > 1 ? `, ${replica.siblings} values` : "";
   return what + values + (hints ? `, with a hint for ${hints}` : "");
@@ -155,7 +155,7 @@ function showSummary() {
   const { n, r, w, epoch, agreed } = data.status.cluster;
   const states = new Map();
   for (const node of nodes()) states.set(stateOf(node), (states.get(stateOf(node)) ?? 0) + 1);
-  const parts = [[...states].map(([state, number]) => `${number} ${state}`).join(", "), `N=${n} R=${r} W=${w}`, `ring ${epoch} known to ${agreed} nodes`];
+  const parts = [[...states].map(([state, number]) => `${number} ${state}`).join(", "), `N=${n} R=${r} W=${w}`, `ring epoch ${epoch} known to ${agreed} nodes`];
   setText(find("summary"), data.problem ? "" : parts.join("  ·  "));
 }
 

@@ -77,8 +77,8 @@ function riskOf(node) {
 }
 
 const QUESTIONS = {
-  stop: ["Stop", "It hands over what it leads, and ends. Its clients lose their connections."],
-  kill: ["Kill", "It ends at once, as in a crash. Its clients lose their connections, and commands under way can time out."],
+  stop: ["Stop", "It transfers its leadership, and exits. Its clients lose their connections."],
+  kill: ["Kill", "It ends at once, as in a crash. Its clients lose their connections, and commands in flight can time out."],
 };
 
 async function act(id, action) {

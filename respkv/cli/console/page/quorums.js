@@ -23,9 +23,9 @@ function showSwitches(id, options, current, onchange) {
 }
 
 const promiseOf = ({ n, r, w, sloppy }) =>
-  (r + w <= n ? "R + W is not more than N: a read can return an older value, most often after a replica was away."
-    : sloppy === "yes" ? "A read meets the last acknowledged write, unless others stand in for replicas that are down."
-      : "A read always meets the last acknowledged write.")
+  (r + w <= n ? "R + W is not more than N: a read can return a stale value, most often after a replica was down."
+    : sloppy === "yes" ? "A read sees the last acknowledged write, unless fallback nodes stand in for replicas that are down."
+      : "A read always sees the last acknowledged write.")
   + (sloppy === "yes" ? "" : ` Reads need ${r} live replicas of a key, and writes ${w}.`);
 
 // Says if commands can be refused with these quorums, because of the nodes that are down.
@@ -42,7 +42,7 @@ async function changeCopies(n) {
   const isConfirmed = await confirmed({
     question: `Change N from ${data.status.cluster.n} to ${n} for the whole cluster?`,
     effect: "Data moves in the background, which can take a while.",
-    warning: n < data.status.cluster.n ? "The other copies are deleted." : "",
+    warning: n < data.status.cluster.n ? "The other replicas are deleted." : "",
     answer: "Change N",
   });
   if (isConfirmed) await change({ "replication-factor": String(n) });
@@ -51,7 +51,7 @@ async function changeCopies(n) {
 
 async function changeSloppy(sloppy) {
   const wanted = { ...data.status.cluster, sloppy };
-  const question = sloppy === "yes" ? "Let others stand in for replicas, in the whole cluster?" : "Make the quorums of the whole cluster strict?";
+  const question = sloppy === "yes" ? "Make the quorums of the whole cluster sloppy?" : "Make the quorums of the whole cluster strict?";
   if (await confirmed({ question, effect: promiseOf(wanted), warning: riskOf(wanted), answer: "Change" })) await change({ "sloppy-quorum": sloppy });
   showQuorums(data);
 }
@@ -74,12 +74,12 @@ export function showQuorums(latest) {
   const members = data.status.nodes.filter((node) => node.standing === "member" && node.region === data.status.cluster.region).length;
   const copies = Array.from({ length: Math.max(n, Math.min(members, COPIES_OFFERED_MAX)) }, (_, index) => index + 1);
   showSwitches("n", copies.map((value) => [value, String(value)]), n, changeCopies);
-  showSwitches("sloppy", [["yes", "Others stand in"], ["no", "Strict"]], sloppy, changeSloppy);
+  showSwitches("sloppy", [["yes", "Sloppy (use fallbacks)"], ["no", "Strict"]], sloppy, changeSloppy);
   showCosts(n, r, w);
   const reach = data.status.regions.length ? " N, R and W count inside each region. Writes of other regions arrive after the lag." : "";
   setText(find("promise"), promiseOf(data.status.cluster) + reach);
-  setText(find("grid-note"), "A read waits for R replicas, a write for W. Choose a field to change both. "
-    + (data.costs.length ? "The small figures are the usual times of a read / a write." : "Send test traffic to learn what each choice costs."));
+  setText(find("grid-note"), "A read waits for R replicas, a write for W. Choose a cell to change both. "
+    + (data.costs.length ? "The small figures are the typical latencies of a read / a write." : "Send test traffic to learn what each choice costs."));
   showMeasured(r, w);
 }
 
@@ -105,7 +105,7 @@ function showCosts(n, r, w) {
     button.setAttribute("aria-pressed", String(column === r && row === w));
     const [first, second] = button.children;
     first.className = column + row > n ? "" : "stale";
-    setText(first, column + row > n ? "current" : cost?.stale_ratio ? `${percent(cost.stale_ratio)} old` : "can be old");
+    setText(first, column + row > n ? "current" : cost?.stale_ratio ? `${percent(cost.stale_ratio)} stale` : "can be stale");
     setText(second, cost ? `${cost.read_ms[0].toFixed(1)} / ${cost.write_ms[0].toFixed(1)} ms` : "");
     button.setAttribute("aria-label", `R=${column} W=${row}: ${first.textContent} ${second.textContent}`);
   }
@@ -116,7 +116,7 @@ function showMeasured(r, w) {
   setText(find("chosen"), `With R=${r} and W=${w}`);
   const pair = (low, high) => low == null ? "–" : `${milliseconds(low).replace(" ms", "")}, ${milliseconds(high)}`;
   const lines = [
-    ["Older values after a write", cost && percent(cost.stale_ratio), traffic.reads ? `${percent(traffic.stale / traffic.reads)} of ${count(traffic.reads)}` : "–"],
+    ["Stale reads after a write", cost && percent(cost.stale_ratio), traffic.reads ? `${percent(traffic.stale / traffic.reads)} of ${count(traffic.reads)}` : "–"],
     ["99.9 % current after", cost && milliseconds(cost.fresh_after_ms), ""],
     ["Read: median, p99", cost && pair(...cost.read_ms), pair(measured.reads_p50_ms, measured.reads_p99_ms)],
     ["Write: median, p99", cost && pair(...cost.write_ms), pair(measured.writes_p50_ms, measured.writes_p99_ms)],

@@ -2,8 +2,8 @@
 
 import { bytes, confirmed, count, find, lag, make, setText } from "./dom.js";
 
-const LAG_NOTE = "The lag is the age of the oldest write that the other region has not acknowledged.";
-const CUT_EFFECT = "Each side goes on by itself, and does not see the writes of the other one until you heal the link.";
+const LAG_NOTE = "The replication lag is the age of the oldest write that the other region has not acknowledged.";
+const CUT_EFFECT = "Each side continues by itself, and does not see the writes of the other one until you heal the link.";
 
 function stateOf(region, link) {
   if (!region.up) return ["down", "down"];

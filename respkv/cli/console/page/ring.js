@@ -98,7 +98,7 @@ export function drawRing(place, { nodes, copies, holders, databases, separated, 
   }
   if (found) svg.append(...drawWays(places, found, rankOf));
   else {
-    const lines = shown ? linesAbout(shown, holders, databases) : [`N=${copies}`, "copies of each key", hasRegions ? "in each region" : ""];
+    const lines = shown ? linesAbout(shown, holders, databases) : [`N=${copies}`, "replicas per key", hasRegions ? "in each region" : ""];
     svg.append(...lines.map((text, line) => make("text", { x: WIDTH / 2, y: HEIGHT / 2 + [-14, 6, 21][line], class: `halo ${line ? "quiet" : "big"}` }, text)));
   }
   for (const each of places.values()) {
