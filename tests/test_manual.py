@@ -33,14 +33,12 @@ from respkv.cli.processes import dying_with
 from respkv.config.conf_file import configure
 from respkv.config.directives import lookup
 from respkv.config.eviction import EVICTION_POLICIES
+from tests.support.markdown import BLOCK, leads_somewhere, prose_of
 from tests.support.snapshots import is_running
 from tools.cluster.harness import free_run
 from tools.generate_readme import MANUAL, PAGES, README, ROOT, generated
 
 LANGUAGES = {"console", "sh", "python", "conf", "text"}
-BLOCK = re.compile(
-    r"^(?:<!-- not run: (?P<reason>[^\n]+) -->\n)?```(?P<language>\w*)\n(?P<body>.*?)^```$", re.MULTILINE | re.DOTALL
-)
 
 HOST = "127.0.0.1"
 FIRST_PORT = 7001
@@ -279,10 +277,6 @@ def name_of(path: Path) -> str:
     return str(path.relative_to(ROOT))
 
 
-def prose_of(page: Path) -> str:
-    return BLOCK.sub("", page.read_text())
-
-
 def blocks_to_run(page: Path) -> list[Block]:
     return [block for block in blocks_of(page) if block.reason is None and block.language not in {"conf", "text"}]
 
@@ -290,18 +284,6 @@ def blocks_to_run(page: Path) -> list[Block]:
 def is_pointer(page: Path) -> bool:
     """Whether a page only says where its subject has moved."""
     return len(page.read_text().splitlines()) <= POINTER_LINES_MAX and "](" in page.read_text()
-
-
-def anchors_of(page: Path) -> set[str]:
-    titles = re.findall(r"^#+ (.+)$", prose_of(page), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in titles}
-
-
-def leads_somewhere(target: str, page: Path) -> bool:
-    """Whether the file and the heading of a relative link exist."""
-    name, _, anchor = target.partition("#")
-    linked = page.parent / name if name else page
-    return linked.exists() and (not anchor or anchor in anchors_of(linked))
 
 
 @functools.cache

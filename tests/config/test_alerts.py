@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from tests.test_manual import leads_somewhere
+from tests.support.markdown import leads_somewhere
 from tools.chart import objects_in
 from tools.generate_readme import README, ROOT
 
