@@ -180,7 +180,7 @@ def _choose_ciphers(context: ssl.SSLContext, settings: Settings) -> None:
         if unwanted := [name for name in enabled if name not in allowed]:
             raise ConfigurationError(
                 f"tls-ciphersuites cannot be enforced, because Python cannot turn off {' and '.join(unwanted)}: "
-                "set Ciphersuites in the file that OPENSSL_CONF names, as docs/reference/configuration.md shows"
+                "set Ciphersuites in the file that OPENSSL_CONF names, as docs/security.md shows"
             )
     if settings.tls_dh_params_file:
         try:
