@@ -188,6 +188,8 @@ def _meaning(directive: AnyDirective, text: str) -> str:
 
 
 def _table(heading: str, rows: list[str]) -> str:
+    # A bar inside a word, as in FILE|URL, would end its cell.
+    rows = [re.sub(r"(?<=\w)\|(?=\w)", r"\\|", row) for row in rows]
     return "\n".join([f"| {heading} |", "|---" * (heading.count("|") + 1) + "|", *(f"| {row} |" for row in rows)])
 
 
