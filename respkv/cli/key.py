@@ -53,7 +53,8 @@ def show_key(
     if as_json:
         print_json(whereabouts)
     else:
-        parts = [headline(whereabouts), table(whereabouts), *absence(whereabouts), *gaps(whereabouts)]
+        parts = [headline(whereabouts), table(whereabouts), *absence(whereabouts)]
+        parts += [*database_hint(whereabouts), *gaps(whereabouts)]
         if any(len(replica.vector) > 1 for replica in whereabouts.replicas):
             parts.append(vectors(whereabouts))
         print_parts(*addressed_parts(parts, address))
@@ -109,6 +110,13 @@ def absence(whereabouts: Whereabouts) -> list[RenderableType]:
         return [Text("No replica that answers holds a value of this key.")]
     is_gone = any(replica.version is not None for replica in whereabouts.replicas)
     return [Text("There is no such key: it was deleted, or has expired." if is_gone else "There is no such key.")]
+
+
+def database_hint(whereabouts: Whereabouts) -> list[RenderableType]:
+    """Return a sentence if no replica that answered knows the key, which may be in another database."""
+    if any(replica.type is not None or replica.version is not None for replica in whereabouts.replicas):
+        return []
+    return [Text(f"Only database {whereabouts.database} was searched. Choose another with --db NUMBER.")]
 
 
 def gaps(whereabouts: Whereabouts) -> list[RenderableType]:

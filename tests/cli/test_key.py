@@ -3,7 +3,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from respkv.cli.key import absence, exit_code, gaps, headline, show_ttl, table, vectors
+from respkv.cli.key import absence, database_hint, exit_code, gaps, headline, show_ttl, table, vectors
 from respkv.cli.output import print_parts
 from respkv.commands.cluster.reports import Replica, Whereabouts
 
@@ -41,6 +41,13 @@ def test_a_missing_key_is_explained(capsys: pytest.CaptureFixture[str]) -> None:
         "There is no such key: it was deleted, or has expired.",
         "No replica that answers holds a value of this key.",
     ]
+
+
+def test_an_unknown_key_names_the_database() -> None:
+    empty, deleted = Replica("a", "::1", 7001, "primary", "in step"), Replica("b", "::1", 7002, "primary", "stale", "7")
+    [hint] = database_hint(Whereabouts("k", 1, 0, [], [empty], database=3))
+    assert str(hint) == "Only database 3 was searched. Choose another with --db NUMBER."
+    assert not database_hint(Whereabouts("k", 1, 0, [], [empty, deleted]))
 
 
 def test_ttl_formats() -> None:

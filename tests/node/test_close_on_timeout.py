@@ -84,6 +84,18 @@ def test_blocked_client_goes_on_at_the_next_leader():
 
 
 @pytest.mark.slow
+def test_closes_are_logged_at_most_once_a_minute():
+    world = new_world()
+    world.crash(1)
+    world.crash(2)
+    world.run(2.0)
+    for wait_s, lines_count in ((5.0, 1), (60.0, 1), (5.0, 2)):
+        world.connect(port=STANDALONE).post("GET k")
+        world.run(wait_s)
+        assert str(world.events).count("close-on-timeout has closed") == lines_count
+
+
+@pytest.mark.slow
 def test_missing_quorum_closes_all_but_the_connections_of_tools():
     world = new_world()
     world.crash(1)

@@ -28,6 +28,7 @@ from respkv.storage.store import Store
 from respkv.versions.records import HEADER_BYTES
 
 INTERVAL_S = 1.0
+CLOSES_LOG_INTERVAL_S = 60.0
 START_DRIFT_S = 2.0
 """The published time of the start is corrected when the wall time has moved this far against the monotonic clock."""
 LATE_MS = 50
@@ -93,6 +94,8 @@ class Cron:
         self._coordinator = coordinator
         self._warned_timeout_ms = 0
         """The `request-timeout` that the log has called too short."""
+        self._closes_seen_count = 0
+        self._closes_log_due = coordinator.turn.now
         self._started = coordinator.turn.now
         self._started_unix_s = 0
         self.due = coordinator.turn.now
@@ -111,6 +114,7 @@ class Cron:
         self._waking.try_again()
         self._check_lag()
         self._check_distance()
+        self._log_closes()
         self._divide_time()
 
     def next_due(self) -> float:
@@ -242,6 +246,15 @@ class Cron:
                     f"so some commands need {needed_ms} ms"
                 )
                 self._turn.events.append(("warning", f"{text}: raise request-timeout, which is {timeout_ms}"))
+
+    def _log_closes(self) -> None:
+        """Say why `close-on-timeout` closes connections, because their clients get no error."""
+        count = self._statistics.timeout_closes_total
+        if count > self._closes_seen_count and self._turn.now >= self._closes_log_due:
+            self._closes_log_due = self._turn.now + CLOSES_LOG_INTERVAL_S
+            text = "close-on-timeout has closed client connections instead of replying -TIMEOUT or -NOQUORUM"
+            self._turn.events.append(("notice", f"{text} ({count} so far; logged at most once a minute)"))
+        self._closes_seen_count = count
 
     def _divide_time(self) -> None:
         spent_us, self.busy_s = int(self.busy_s * 1_000_000), 0.0
