@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from respkv.config.last_start import LAST_START_FILE
+from respkv.storage.disk.directory import state_path
 from tests.upgrades.releases import FORMAT_2, FORMAT_6, FORMAT_7
 from tools.cluster.harness import running_cluster, wait_until
 
@@ -60,10 +62,15 @@ def test_the_files_of_an_upgraded_node_undo_nothing_on_a_node_of_the_last_releas
         cluster.start()
         new.entry = present
 
-        def restart(password):
+        def restart(password, *, decision):
             write(files[0], password)
+            last_start = state_path(new.folder, LAST_START_FILE)
+            before = last_start.read_bytes()
             new.start("--aclfile", str(files[0]))
             cluster.wait_ready()
+            # A node serves before it has polled the other members about its files.
+            wait_until(decision, lambda: decision in new.log())
+            wait_until("it has saved this start", lambda: not password or last_start.read_bytes() != before)
             # The reply comes after the other node has merged the config.
             assert (
                 new.ask("CONFIG", "SET", "max-siblings", "7") == old.ask("CONFIG", "SET", "max-siblings", "7") == b"OK"
@@ -73,9 +80,8 @@ def test_the_files_of_an_upgraded_node_undo_nothing_on_a_node_of_the_last_releas
             return found
 
         new.kill()
-        assert restart("") == [["first"]] * 2
-        assert "That is no edit, so the cluster keeps user app" in new.log()
+        assert restart("", decision="That is no edit, so the cluster keeps user app") == [["first"]] * 2
         cluster.wait_seen_down(new)
         assert old.ask("ACL", "SETUSER", "app", "resetpass", ">third") == b"OK"
-        assert restart("second") == [["third"]] * 2
-        assert restart("fourth") == [["fourth"]] * 2
+        assert restart("second", decision="user app has new rules, as node") == [["third"]] * 2
+        assert restart("fourth", decision="an edit of the files") == [["fourth"]] * 2
