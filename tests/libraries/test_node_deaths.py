@@ -58,10 +58,13 @@ def progress_of(worker: subprocess.Popen[bytes], node: NodeProcess) -> Callable[
 
 @pytest.mark.parametrize("program", ["busy_celery.py", "busy_rq.py"])
 def test_a_busy_worker_outlives_each_node(nodes: Cluster, program: str) -> None:
+    nodes.wait_settled()
     leader = leader_of_queue(nodes)
     entry, third = (node for node in nodes.nodes if node is not leader)
     with running([program], entry=entry) as worker:
         wait_until("the worker is busy", progress_of(worker, entry), within_s=60)
+        # If the start of the worker has stalled the leader, another node leads until its probation ends.
+        wait_until("it leads the queue", lambda: leader_of_queue(nodes) is leader)
         # The leader dies with a command of the worker that it has not answered.
         leader.signal(signal.SIGSTOP)
         wait_until("a connection was closed", lambda: entry.info("respkv")["respkv_clients_closed_on_timeout"] != "0")

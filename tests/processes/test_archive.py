@@ -87,8 +87,10 @@ def test_a_flush_is_undone_and_a_new_cluster_gets_the_data_the_users_and_the_dir
             bank.flushall()
             bank.set("later", 1)
         wait_archived(cluster)
-        assert respkv("status", "-p", node.port) == 0
-        assert capsys.readouterr().out.count("s old") == 3
+        wait_until(
+            "gossip has brought the state of all archives",
+            lambda: (respkv("status", "-p", node.port), capsys.readouterr().out.count("s old")) == (0, 3),
+        )
         assert respkv("archive", url, "--verify") == 0
         assert ": flush of " in capsys.readouterr().out
 

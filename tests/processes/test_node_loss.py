@@ -163,6 +163,8 @@ def test_a_paused_node_delays_no_client_and_declares_nobody_down(cluster: Cluste
         assert cluster[0].ask("SET", "k", "meanwhile") == b"OK"
         let_time_pass(PAUSE_S)
         assert {node.info("respkv")["respkv_nodes_up"] for node in others} == {"4"}
+        # A suspect is not up either, and busy nodes take longer to declare it down.
+        wait_until("it is down", lambda: {node.info("respkv")["respkv_nodes_down"] for node in others} == {"1"})
         load.wait_more(300)
         # A command that waited in its socket never gets the old value.
         wire.send(packed("GET", "k"))

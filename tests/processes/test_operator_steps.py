@@ -37,6 +37,8 @@ def test_the_wait_ends_only_when_a_restarted_node_has_all_writes(tmp_path, capsy
             return behind in text
 
         wait_until("it is found to be behind", is_behind)
+        # That was the view of the restarted node. The repair also needs the links of the others to it.
+        cluster.wait_ready()
         assert respkv("repair", "-p", first.port) == 0
 
         # Without writes, a full disk leaves no hints. Stopping another node would still cost the write quorum.
