@@ -52,6 +52,8 @@ def explain(refusal: Refusal, request: Request, archive: Mapping[str, Sequence[C
             return [
                 "the archive has several clusters: choose one with --cluster:",
                 *(f"  --cluster {names[each]}: {_show_last_stretches(chains)}" for each, chains in archive.items()),
+                "INFO shows a cluster's id as respkv_cluster_id, and `respkv status` shows the ids of its nodes:",
+                *(f"  cluster {each[:8]} has the nodes {_show_nodes(chains)}" for each, chains in archive.items()),
             ]
         case Reason.UNKNOWN_CHAIN:
             return [f"each id in --chains has to name one of the chains of {name}:", *_show_chains(refusal.chains)]
@@ -93,6 +95,14 @@ def explain(refusal: Refusal, request: Request, archive: Mapping[str, Sequence[C
                 f"  {name}: {_show_last_stretches(refusal.chains)}",
                 *_show_faults(refusal.chains),
             ]
+
+
+def show_missing_archive(node: str) -> str:
+    return f"the archive of node {node[:8]} is missing. Has that node an archive-url? Does it differ from this one?"
+
+
+def _show_nodes(chains: Sequence[Chain]) -> str:
+    return ", ".join(sorted({chain.node[:8] for chain in chains})) or "-"
 
 
 def _show_last_stretches(chains: Sequence[Chain]) -> str:

@@ -23,7 +23,7 @@ from respkv.backup.archive import reading, times
 from respkv.backup.archive.chains import Chain, Fault, Span, list_cluster
 from respkv.backup.archive.choice import SILENT_MS, Choice, Refusal, Request, choose
 from respkv.backup.archive.storage import Storage
-from respkv.backup.archive_words import explain, show_time
+from respkv.backup.archive_words import explain, show_missing_archive, show_time
 from respkv.backup.coverage import Coverage
 from respkv.backup.cut import ConsistentCut, ShareRange, summary_of
 from respkv.backup.replay import Place, find_place
@@ -214,7 +214,7 @@ class ArchivedMoment:
         }
         for node in cut.missing:
             if node not in known:
-                self.faults.append(f"the archive of node {node[:8]} is missing. Has that node an archive-url?")
+                self.faults.append(show_missing_archive(node))
             elif node in cut.left_out or node not in recent:
                 reason = cut.left_out.get(node, "its archive lacks that time")
                 self.warnings.append(f"warning: made without node {node[:8]}: {reason}")

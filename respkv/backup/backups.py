@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from respkv.backup.coverage import Coverage
-from respkv.backup.cut_file import write_cut
+from respkv.backup.cut_file import NoKeysError, write_cut
 from respkv.backup.live import NoMomentError, ShareLostError, shares_of_now, show_reasons
 from respkv.client.connection import is_database_refused
 from respkv.client.redis_node import RedisNode
@@ -27,29 +27,34 @@ MOMENTS_MAX: Final = 3
 """How many times a backup is attempted if nodes fail while their shares are read."""
 
 
-def write_backup(node: RedisNode, path: Path, tally: Tally, reporter: Reporter, *, saved_by: str = "") -> list[str]:
+def write_backup(
+    node: RedisNode, path: Path, tally: Tally, reporter: Reporter, *, saved_by: str = "", needs_keys: bool = False
+) -> list[str]:
     """Write a backup to `path`, and return warnings. After RefusedError or UnreachableError, the file is unchanged.
 
     For SAVE, `saved_by` is the id of the node. That node then answers for all keys, whatever its `scan-scope` is.
+    With `needs_keys`, an empty cluster raises NoKeysError.
     """
     try:
-        warnings = _write_moment(node, path, tally, reporter, saved_by=saved_by)
+        warnings = _write_moment(node, path, tally, reporter, saved_by=saved_by, needs_keys=needs_keys)
     except NoMomentError as error:
         warnings = [f"warning: the keys were read one by one, so they are not of one moment: {error}"]
-        _write_key_by_key(node, path, tally, reporter, saved_by=saved_by)
+        _write_key_by_key(node, path, tally, reporter, saved_by=saved_by, needs_keys=needs_keys)
     except (RefusedError, DamageError) as error:
         raise RefusedError(f"the backup has failed, and {path} was not changed: {error}") from None
     return warnings
 
 
-def _write_moment(node: RedisNode, path: Path, tally: Tally, reporter: Reporter, *, saved_by: str) -> list[str]:
+def _write_moment(
+    node: RedisNode, path: Path, tally: Tally, reporter: Reporter, *, saved_by: str, needs_keys: bool
+) -> list[str]:
     """Write a point-in-time snapshot, and return warnings."""
     lost = ""
     for _ in range(MOMENTS_MAX):
         try:
             with shares_of_now(node) as shares:
                 cut = shares.wait_for_cut()
-                write_cut(cut, path, tally, reporter, saved_by=saved_by)
+                write_cut(cut, path, tally, reporter, saved_by=saved_by, needs_keys=needs_keys)
         except ShareLostError as error:
             lost = str(error)
             tally.begin_again()
@@ -66,7 +71,9 @@ def _write_moment(node: RedisNode, path: Path, tally: Tally, reporter: Reporter,
     return warnings
 
 
-def _write_key_by_key(node: RedisNode, path: Path, tally: Tally, reporter: Reporter, *, saved_by: str) -> None:
+def _write_key_by_key(
+    node: RedisNode, path: Path, tally: Tally, reporter: Reporter, *, saved_by: str, needs_keys: bool
+) -> None:
     first = Masters(node, is_whole=bool(saved_by))
     numbers = find_databases(first.nodes, reporter)
     if numbers is None:
@@ -96,6 +103,8 @@ def _write_key_by_key(node: RedisNode, path: Path, tally: Tally, reporter: Repor
                 if tally.has_gaps:
                     failures = "; ".join(tally.failures())
                     raise RefusedError(f"the backup has failed, and {path} was not changed. {failures}")
+            if needs_keys and not tally.count:
+                raise NoKeysError
 
         try:
             replace_file(path, files.packed_file(records()))

@@ -13,16 +13,23 @@ from respkv.config.index_definitions import IndexDefinitions
 from respkv.copying.reporter import Reporter
 from respkv.copying.tally import ONLY_NEWEST, Tally
 from respkv.datatypes.rdb import files
+from respkv.errors import RespkvError
 from respkv.search.alterations import widened
 from respkv.storage.disk.files import replace_file
 
 ONLY_VISIBLE_TYPE: Final = "concurrent writes gave it several types, and only the one that TYPE shows was taken"
 
 
-def write_cut(cut: ConsistentCut, path: Path, tally: Tally, reporter: Reporter, *, saved_by: str = "") -> None:
+class NoKeysError(RespkvError):
+    """A backup with `needs_keys` has found no keys, and has left the file unchanged."""
+
+
+def write_cut(
+    cut: ConsistentCut, path: Path, tally: Tally, reporter: Reporter, *, saved_by: str = "", needs_keys: bool = False
+) -> None:
     """Write the cut to `path`, replacing that file atomically.
 
-    For SAVE, `saved_by` is the id of the node. Raises OSError, and what reading the cut raises.
+    For SAVE, `saved_by` is the id of the node. Raises NoKeysError, OSError, and what reading the cut raises.
     """
     # The scratch file is beside the result, because the folder for temporary files may be in memory.
     with (
@@ -49,6 +56,8 @@ def write_cut(cut: ConsistentCut, path: Path, tally: Tally, reporter: Reporter, 
                 for key in entries.with_hidden_types:
                     tally.fail_in_part(key, ONLY_VISIBLE_TYPE)
                 show(completed=entries.partition, said=f"{tally.count} keys")
+            if needs_keys and not tally.count:
+                raise NoKeysError
 
         replace_file(path, files.packed_file(records()))
     tally.enter(0)

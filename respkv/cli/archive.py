@@ -16,7 +16,7 @@ from respkv.backup.archive.chains import Chain
 from respkv.backup.archive.choice import Choice, Reason, Refusal, Request
 from respkv.backup.archive.layout import Flush
 from respkv.backup.archive.storage import Storage
-from respkv.backup.archive_words import explain, show_stretches, show_time
+from respkv.backup.archive_words import explain, show_missing_archive, show_stretches, show_time
 from respkv.backup.archived import Archived, ArchivedMoment, readable
 from respkv.backup.cut_file import write_cut
 from respkv.cli.archive_options import (
@@ -155,7 +155,7 @@ def _members_without_chain(chains: Sequence[Chain]) -> list[str]:
     last = max([span.end.stamp - 1 for chain in chains for span in chain.spans], default=0)
     cut = times.attendance_at(chains, last)
     absent = sorted(set(cut.missing if cut else ()) - {chain.node for chain in chains})
-    return [f"the archive of node {node[:8]} is missing. Has that node an archive-url?" for node in absent]
+    return [show_missing_archive(node) for node in absent]
 
 
 def _verify(storage: Storage, cluster: str, chains: Sequence[Chain]) -> tuple[int, list[str]]:

@@ -26,6 +26,7 @@ from respkv.cli.output import say
 from respkv.cli.probe import NO_ANSWER, NOT_READY, READY, fields_of
 from respkv.cli.probe_connection import CommandRefusedError, NoAnswerError, PasswordRefusedError, ProbeConnection
 from respkv.cli.probe_target import Target, target_of
+from respkv.cli.status_warnings import unused_node_problems
 from respkv.client.replies import why_not_ready
 from respkv.cluster.fitness import PROBATION
 from respkv.cluster.published import GOSSIP_S
@@ -142,6 +143,8 @@ def _obstacle_in(views: Sequence[View], *, unasked: Container[str]) -> str:
     """Return why no node may be stopped now, or an empty string."""
     for view in views:
         name, members = view.node[:8], [node for node in view.status.nodes if not node.has_left]
+        if problems := unused_node_problems(view.status):
+            return problems[0]
         if reason := why_not_ready(view.fields):
             return f"node {name} is not ready: {reason}"
         for node in members:

@@ -35,7 +35,7 @@ EXIT_PROBLEM = 1
 """Something was refused, was not done completely, or is not as it should be. The help of each command says what this
 means."""
 EXIT_UNREACHABLE = 2
-_SUGGESTED = re.compile(r"(?<![^\s`])respkv (status|repair|leave|cancel|recover|forget|join)\b")
+_SUGGESTED = re.compile(r"(?<![^\s`])respkv (status|repair|leave|cancel|recover|forget|join|weight)\b")
 _TLS_FLAGS = {"ssl_ca_certs": "--cacert", "ssl_certfile": "--cert", "ssl_keyfile": "--key"}
 
 ADVANCED = "Advanced"

@@ -230,6 +230,9 @@ def forget(client: Any, name: Annotated[str, typer.Argument(metavar="NODE", help
         Text(f"{node.name} ({Address(node.host, node.port)}) {'has left' if node.has_left else 'holds data'}.")
         for node in chosen.nodes
     ]
+    if any(node.state == "down" for node in chosen.nodes):
+        advice = "Kill its process or power off its machine, and empty its directory once it is forgotten"
+        shown.append(warning(f"a node that is down may only hang, and joins again when it wakes or restarts. {advice}"))
     done = f"{chosen.shown} is no member any more."
     return Proposal(shown, "Remove it from the list of members?", ["FORGET", *chosen.words], done, chosen.nodes)
 
@@ -337,9 +340,10 @@ def find(nodes: Sequence[Node], name: str) -> Node:
     """Return the only node with this name."""
     found = matching(nodes, name)
     if len(found) != 1:
+        ids = ", ".join(f"{node.name} ({node.state}, {node.standing})" for node in found)
         raise RefusedError(
             f"{'several members have' if found else 'no member has'} the id or address {name}; "
-            "`respkv status` shows them"
+            "`respkv status` shows them" + (f". Give one of these ids: {ids}" if found else "")
         )
     return found[0]
 

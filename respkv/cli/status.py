@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Annotated
 
+import redis
 import typer
 from rich.console import RenderableType
 from rich.table import Table
@@ -26,7 +27,7 @@ from respkv.cli.output import (
 from respkv.cli.status_shards import shard_table, show_shards
 from respkv.cli.status_summary import summary
 from respkv.cli.status_warnings import release_notes, warnings
-from respkv.client.connection import Address, connect, explained, report_of
+from respkv.client.connection import Address, UnreachableError, connect, explained, report_of
 from respkv.client.units import UNKNOWN, show_bytes, show_count, show_duration, show_share
 from respkv.cluster.overview import DISABLED, INTERPRETED
 from respkv.commands.cluster.reports import Node, Status
@@ -60,7 +61,11 @@ def show_status(
     2: the node did not answer.
     """
     with explained(address), connect(address) as client:
-        status = report_of(client, Status, "STATUS")
+        try:
+            status = report_of(client, Status, "STATUS")
+        except redis.TimeoutError as error:
+            advice = "The node may hang: ask another one with -h or -p"
+            raise UnreachableError(f"no answer from {address}: {error}. {advice}") from None
     alarms = [line.plain for line in warnings(status) if is_warning(line)] if is_strict else []
     if as_json:
         print_json(status)

@@ -21,7 +21,7 @@ from respkv.cli.machine_warnings import machine_warnings
 from respkv.cli.output import warning
 from respkv.cli.status_shards import shard_warnings, shards_of, short_of_replicas
 from respkv.client.units import show_bytes, show_count, show_databases, show_duration, show_nodes, show_share
-from respkv.cluster.advice import IF_GONE, IF_REGION_GONE
+from respkv.cluster.advice import IF_FOUNDER_GONE, IF_GONE, IF_REGION_GONE
 from respkv.commands.cluster.reports import Change, Database, Node, Region, Status
 
 DEAD_KEYS_SHOWN_MIN = 1000
@@ -196,10 +196,23 @@ def archive_warnings(status: Status) -> list[Text]:
     return lines
 
 
+def unused_node_problems(status: Status) -> list[str]:
+    """Describe the running nodes that have left a region with too few nodes. A whole region may leave, though."""
+    owners = Counter(node.region for node in status.nodes if not node.has_left)
+    factor = status.cluster.replication_factor
+    return [
+        f"node {node.name} is running but has left, so {f'region {node.region}' if status.regions else 'the ring'} has "
+        f"only {show_nodes(owners[node.region])} for replication-factor {factor}. If it was meant to leave, stop it. "
+        f"To let it join again: respkv weight {node.name} 1"
+        for node in status.nodes
+        if node.has_left and node.state == "up" and 0 < owners[node.region] < factor
+    ]
+
+
 def warnings(status: Status) -> list[Text]:
     down = [node for node in status.nodes if node.state == "down" and not node.has_left]
     lines = region_warnings(status, down) + database_warnings(status.databases) + shard_warnings(status)
-    lines += fitness_warnings(status)
+    lines += fitness_warnings(status) + [warning(problem) for problem in unused_node_problems(status)]
     rebuilding = [
         f"{node.name} ({node.rebuild.percent}% copied)" if node.rebuild else node.name
         for node in status.nodes
@@ -227,8 +240,10 @@ def warnings(status: Status) -> list[Text]:
     lines += link_warnings(status) + machine_warnings(status) + cleanup_notes(status)
     lines += consistency_warnings(status) + hold_notes(status)
     if status.cluster.problem:
+        awaits_founder = IF_FOUNDER_GONE in status.cluster.problem
+        hint = ". If it is running, check that cluster-secret is the same on all nodes" if awaits_founder else ""
         # Nodes of 0.6.0 advise `recover` and `found`.
-        lines.append(warning(UNSAFE_ADVICE.sub(IF_GONE, status.cluster.problem)))
+        lines.append(warning(UNSAFE_ADVICE.sub(IF_GONE, status.cluster.problem) + hint))
     return lines + change_warnings(status, down)
 
 

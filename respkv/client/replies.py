@@ -32,6 +32,8 @@ def with_tls_advice(error: str, *, has_tls: bool) -> str:
         advice = "The port has no TLS"
     elif "CERTIFICATE_REQUIRED" in error:
         advice = "The server asks for a certificate: give --cert and --key"
+    elif "CERTIFICATE_VERIFY_FAILED" in error and any(cause in error for cause in ("signed certificate", "issuer")):
+        advice = "Give the CA that signed the server's certificate with --cacert"
     elif not has_tls and "Connection closed by server" in error:
         advice = "If the port needs TLS, use --tls or a URL with rediss://"
     else:

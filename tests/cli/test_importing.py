@@ -179,7 +179,7 @@ def test_a_source_with_a_private_ca_is_trusted(target: Any, tmp_path: Path, caps
             source.ask("SET a 1")
         url, at = f"rediss://{HOST}:{port}", ("-p", address_of(target).port)
         assert respkv("import", url, *at) == 2
-        assert "CERTIFICATE_VERIFY_FAILED" in capsys.readouterr().err
+        assert re.search(r"CERTIFICATE_VERIFY_FAILED.* with --cacert", capsys.readouterr().err)
         assert respkv("import", url, *at, "--cacert", ca, "--cert", cert, "--key", key) == 0
         assert (
             respkv("import", f"{url}?ssl_ca_certs={ca}&ssl_certfile={cert}&ssl_keyfile={key}", *at, "--prefix", "2")
@@ -342,3 +342,30 @@ def test_ctrl_c_of_a_restore_or_an_import_says_whether_keys_were_written(
             assert respkv(*command, "-p", address_of(target).port) == 130
         assert f"interrupted: {said}" in capsys.readouterr().err, step
         assert target.dbsize() == count, step
+
+
+def test_a_backup_asks_only_on_a_terminal_before_it_destroys_a_file(
+    target: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "file"
+
+    def back_up(*answers: bool, has_terminal: bool = True) -> int:
+        left = list(answers)
+        with monkeypatch.context() as patch:
+            if has_terminal:
+                patch.setattr("respkv.cli.backup._has_terminal", lambda: True)
+            patch.setattr("sys.stdin", None)
+            patch.setattr("respkv.cli.backup.is_confirmed", lambda _: left.pop())
+            code = respkv("backup", path, "-p", address_of(target).port)
+        assert not left
+        return code
+
+    target.set("greeting", 1)
+    assert [back_up(), back_up()] == [0, 0]
+    target.flushall()
+    for precious in (path.read_bytes(), b"port 7001"):
+        for answers, code in [([False], 1), ([True], 0), ([], 0)]:
+            path.write_bytes(precious)
+            assert back_up(*answers, has_terminal=bool(answers)) == code
+            assert [each.read_bytes() == precious for each in tmp_path.iterdir()] == [bool(code)]
+    assert back_up() == 0

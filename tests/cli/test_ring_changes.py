@@ -6,11 +6,13 @@ import io
 
 import pytest
 
+from respkv.cli.next_restart import View, _obstacle_in
 from respkv.cli.output import print_parts
 from respkv.cli.repair import rebuild
 from respkv.cli.ring_changes import (
     Proposal,
     cancel,
+    find,
     forget,
     found,
     is_confirmed,
@@ -283,3 +285,22 @@ def test_weight_and_rebuild_notice_that_a_node_is_down_or_has_left(capsys: pytes
     proposal = weight(client, node, 1)
     assert " ".join(shown(proposal, capsys)[-2]).endswith("This makes it a member again")
     assert f"Data moves once {node[:8]} is back" in proposal.done
+
+
+@pytest.mark.slow
+def test_a_running_node_that_has_left_too_few_others_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
+    world = World(3)
+    client, name = Client(world), world.addresses[2].node[:8]
+    client.execute_command("RESPKV", *leave(client, [name]).command)
+    world.run(20.0)
+    status = status_of(client)
+    obstacle = _obstacle_in([View({"respkv_node_id": name}, status)], unasked=())
+    assert "only 2 nodes for replication-factor 3" in obstacle
+    assert obstacle.endswith(f"respkv weight {name} 1")
+    assert [line.plain for line in warnings(status)] == [f"[WARN] {obstacle}"]
+    with pytest.raises(RefusedError, match=rf"several members have .* ids: .*{name} \(up, left\)"):
+        find(status.nodes, "")
+    world.crash(2)
+    world.run(8.0)
+    assert warnings(status_of(client)) == []
+    assert "Kill its process or power off its machine" in " ".join(shown(forget(client, name), capsys)[-1])

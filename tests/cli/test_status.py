@@ -2,12 +2,14 @@ from __future__ import annotations
 
 import msgspec
 import pytest
+import redis
 
 from respkv.cli.output import print_parts
 from respkv.cli.status import code_notes, exit_code, headline, table
 from respkv.cli.status_warnings import release_notes, warnings
-from respkv.cluster.advice import IF_GONE
+from respkv.cluster.advice import IF_FOUNDER_GONE, IF_GONE
 from respkv.commands.cluster.reports import Cluster, Memory, Node, Status
+from tests.support.command_line import respkv
 
 REPLY = b"""{"cluster": {"n":3,"r":2,"w":2,"sloppy":"yes","epoch":1,"agreed":"2/2","short_ratio":0.75}, "nodes":[
 {"id":"a1","name":"n1","host":"127.0.0.1","port":7001,"cluster_port":17001,"state":"up","owns_ratio":0.5,"keys":12345,"bytes":1300000000,
@@ -270,3 +272,26 @@ def test_nodes_without_the_password_of_the_others_are_named() -> None:
     assert "clients need no password on n1, n2, although n0 has one" in said("password", "", "tls")
     assert "password" not in said("password", "password", None) + said("", "", "")
     assert "on n1 without CONFIG REWRITE" in said("", "rewrite")
+
+
+@pytest.mark.parametrize(("factor", "region", "count"), [(3, "eu", 1), (2, "eu", 0), (0, "eu", 0), (3, "us", 0)])
+def test_a_node_that_has_left_is_missed_only_if_its_region_needs_it(factor: int, region: str, count: int) -> None:
+    status, replace = status_of("up", "up", "up"), msgspec.structs.replace
+    nodes = [replace(node, region="eu") for node in status.nodes]
+    nodes[2] = replace(nodes[2], region=region, standing="left")
+    assert len(warnings(Status(replace(status.cluster, replication_factor=factor), nodes))) == count
+
+
+def test_an_unreachable_founder_may_have_another_secret() -> None:
+    status = status_of("up")
+    cluster = msgspec.structs.replace(status.cluster, problem=IF_FOUNDER_GONE)
+    assert "check that cluster-secret is the same" in warnings(Status(cluster, status.nodes))[-1].plain
+
+
+def test_a_timeout_suggests_another_node(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    def hang(*_: object) -> None:
+        raise redis.TimeoutError("Timeout")
+
+    monkeypatch.setattr("respkv.cli.status.report_of", hang)
+    assert respkv("status", "-s", "unused") == 2
+    assert "no answer from unused: Timeout. The node may hang: ask another one" in capsys.readouterr().err

@@ -67,6 +67,7 @@ def test_a_member_that_misses_another_one_dials_the_addresses_that_it_is_told_fo
 def test_a_node_stops_if_another_one_has_its_id() -> None:
     world = World()
     world.arrive(0, (turns.ID_TAKEN,), (turns.ID_TAKEN,))
+    assert any("`respkv adopt`" in text for _, text in world.events)
     assert world.run_until(lambda: world.processes[0].stopped == turns.REFUSED)
 
 

@@ -75,6 +75,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     """The region of the node that answers."""
     dead_keys_kept_because: str = ""
     """Why the nodes that are away must not be rebuilt, so that dead keys wait for them."""
+    replication_factor: int = 0
+    """The directive. `n` is lower while there are too few nodes. 0 from nodes that do not report it."""
     sharing: Sharing | None = None
     """None if no data is known to depend on one of several machines."""
 

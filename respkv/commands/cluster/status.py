@@ -178,6 +178,7 @@ def _describe_cluster(context: Context, present: list[MemberView], down: set[Nod
     return Cluster(
         **{name: getattr(context.coordinator.quorum, name) for name in ("n", "r", "w", "pr", "pw")},
         **legacy_fields.cluster_fields(context),
+        replication_factor=context.settings.replication_factor,
         sloppy=yes_or_no(table.sloppy),
         epoch=ring.epoch,
         agreed=f"{agreed}/{len(present)}",

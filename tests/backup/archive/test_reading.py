@@ -195,6 +195,14 @@ def test_verify_fails_for_one_node_of_three(three, tmp_path, capsys):
         shutil.rmtree(tmp_path / "archive" / CLUSTER / each.id)
     code, said = said_by(capsys, tmp_path, "--verify", "--max-age", 0)
     assert (code, "`--at latest` is refused" in said, said.count("Has that node an archive-url?")) == (1, True, 2)
+    assert said.count("Does it differ from this one?") == 2
+
+
+def test_the_choice_of_clusters_names_their_nodes(three, tmp_path, capsys):
+    play(three, [100, 200])
+    shutil.copytree(tmp_path / "archive" / CLUSTER, tmp_path / "archive" / ("c2" * 16))
+    assert respkv("archive", tmp_path / "archive", "--conf") == 1
+    assert "cluster c1c1c1c1 has the nodes 11111111, 22222222, 33333333" in capsys.readouterr().err
 
 
 def test_verify_fails_for_an_archive_that_is_too_old_or_from_the_future(disk, tmp_path, capsys):
