@@ -327,6 +327,7 @@ def _call_directly(world: World) -> None:
         "random": encode([partition]),
         "scan": encode([[[partition, 0]], 10, b"*", 0]),
         "list": encode([[node.cluster.ring.epoch, []], [[partition, 0]], 10, b"*"]),
+        "sift": encode([[node.cluster.ring.epoch, []], [[partition, 0]], 10, b"*", 0, [partition]]),
         "skim": encode([[node.cluster.ring.epoch, partition, partition + 1], 0, 10, b"*", 0, True]),
         "glean": encode([node.cluster.ring.epoch, [partition], 10, b"*", 0, [partition]]),
         "tally": encode([node.cluster.ring.epoch, partition, partition + 1]),
