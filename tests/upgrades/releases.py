@@ -17,6 +17,8 @@ FORMAT_5 = "57dd2b3f"
 FORMAT_6 = "7f6c948d"
 FORMAT_7 = "71d0f787"
 FORMAT_8 = "da8ed6e6"
+RELEASE_0_8 = "d38186d2"
+"""The second release of format 8."""
 
 
 def has_commit(commit: str) -> bool:
