@@ -17,6 +17,7 @@ from respkv.coordinator.request_stats import RequestStats
 from respkv.errors import Outcome, OverloadedError, PeerProtocolError, QuorumTimeoutError, RpcFailedError
 from respkv.ids import NodeId
 from respkv.transport import codec, frames
+from respkv.transport.rpc_methods import SHORT_45
 from respkv.transport.steps import Rpc, RpcRequest
 from respkv.transport.turn import Turn
 
@@ -217,6 +218,8 @@ def _answer_own(call: PendingRpc, answer: bytes) -> None:
 def _read(decode: Callable[[bytes], Any], answer: bytes) -> Any:
     if not is_error(answer):
         return decode(answer)
-    if answer.find(b"\r\n") != len(answer) - 2:
+    if answer == SHORT_45 and isinstance(number := decode(answer), int):
+        return number
+    if not answer.endswith(b"\r\n") or answer.count(b"\r\n") > 1:
         raise PeerProtocolError("answers with an error that is not exactly one line")
     return answer

@@ -51,8 +51,7 @@ Range = tuple[int, int]
 """The offset and the size of some bytes of a share."""
 
 BASE: Final = RpcMethod("share-base", argument=packed(int), answer=packed(tuple[int]))
-"""This RPC and the following ones identify the backup by a number. The answer is the node's hybrid clock. It is in a
-tuple, because a number alone could look like an error."""
+"""This RPC and the following ones identify the backup by a number. The answer is the node's hybrid clock."""
 BUILD: Final = RpcMethod("share-build", argument=packed(tuple[int, int]), answer=RAW)
 SIZE: Final = RpcMethod("share-size", argument=packed(int), answer=packed(tuple[int]))
 """The answer is 0 while the share is being built."""

@@ -11,7 +11,8 @@ r"""Declares RPCs: the name of each, and how its argument and its answer become 
         request.answer(COUNT.encode_answer(42))
 
 Rule 1: Nodes of other releases use the same names and bytes, so a declaration never changes. Add another one instead.
-Rule 2: Any RPC can be answered with an error (b"-...\r\n"), which is not decoded. No other answer may begin with "-".
+Rule 2: Any RPC can be answered with an error (b"-...\r\n"), which is not decoded. No other answer may begin with "-",
+neither as bytes nor when it is decoded. The number 45 is that byte in msgpack, so it is sent in a longer form.
 """
 
 from __future__ import annotations
@@ -30,7 +31,10 @@ Argument = TypeVar("Argument")
 Answer = TypeVar("Answer")
 UNKNOWN_RPC: Final = b"-ERR unknown call\r\n"
 """The answer of an earlier release that lacks the RPC."""
-_encode: Final = msgspec.msgpack.Encoder().encode
+SHORT_45: Final = b"-"
+"""The number 45 as releases before 0.9.0 send it."""
+_LONG_45: Final = b"\xcc-"
+_pack: Final = msgspec.msgpack.Encoder().encode
 
 
 class Codec(Generic[T]):
@@ -40,6 +44,11 @@ class Codec(Generic[T]):
         """`decode` raises PeerProtocolError for malformed bytes."""
         self.encode = encode
         self.decode = decode
+
+
+def _encode(value: object) -> bytes:
+    body = _pack(value)
+    return _LONG_45 if body == SHORT_45 else body
 
 
 def packed(shape: type[T]) -> Codec[T]:

@@ -237,3 +237,15 @@ def test_the_last_writes_of_a_node_that_is_forgotten_while_it_runs_reach_the_oth
     scene.run(0.3)
     scene.mend((3, 4))
     scene.wait_until(lambda: scene.ask(4, "GET k") == [b"v"], within_s=10.0)
+
+
+def test_a_comparison_that_brings_45_keys_succeeds():
+    """The answer 45 is the byte "-" in msgpack, with which errors begin."""
+    scene = Scene(regions="eu us", directives=ONLY_OWED | {"max-hint-window": "0", "max-hints-size": "0"})
+    scene.cut(*both_ways(0, 1), breaks=True)
+    scene.run(8.0)
+    write(scene, 0, [f"{{tag}}{number}" for number in range(45)])
+    scene.run(3.0)
+    scene.mend(*both_ways(0, 1), breaks=True)
+    scene.run(20.0)
+    assert scene.node(0).context.repair_figures()["keys_given"] == 45

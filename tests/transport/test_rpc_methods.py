@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.coordinator.rpc import ask_one
+from respkv.coordinator.rpc import _read, ask_one, is_error
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.transport.rpc_methods import NOTHING, RAW, RpcMethod, packed
 
@@ -43,3 +43,16 @@ def test_asking_one_node_raises_unless_it_answers(answer: bytes | None, text: st
     with pytest.raises(RpcFailedError) as raised:
         steps.send({"a": answer})
     assert (str(raised.value), raised.value.answer) == (text, answer)
+
+
+def test_no_number_is_sent_as_an_error() -> None:
+    for number in range(-300, 300):
+        answer = SUM.encode_answer(number)
+        assert not is_error(answer)
+        assert _read(SUM.decode_answer, answer) == number
+
+
+def test_the_short_45_of_earlier_releases_is_a_number_only_where_one_is_expected() -> None:
+    assert _read(SUM.decode_answer, b"-") == 45
+    with pytest.raises(PeerProtocolError):
+        _read(RAW.decode, b"-")
