@@ -42,6 +42,8 @@ class Content(NamedTuple):
     """The lines that start tasks."""
     keyspace_writes: list[str]
     """The fields of keyspaces that it changes."""
+    late_fields: list[str]
+    """The fields that it declares without a value."""
 
 
 def relative(path: Path) -> str:
@@ -52,13 +54,33 @@ def may_not_write_keyspaces(path: Path) -> bool:
     return path.is_relative_to(ROOT / "respkv") and not path.is_relative_to(ROOT / "respkv" / "keyspace")
 
 
+def late_fields(module: ast.Module) -> list[str]:
+    """Return the fields that a class with an `__init__` declares without a value, and does not set there."""
+    found: list[str] = []
+    for owner in [node for node in statements(module) if isinstance(node, ast.ClassDef)]:
+        bare = [
+            node.target
+            for node in statements(owner)
+            if isinstance(node, ast.AnnAssign)
+            and node.value is None
+            and (isinstance(node.target, ast.Attribute) or node in owner.body)
+        ]
+        for init in owner.body if bare else ():
+            if isinstance(init, ast.FunctionDef) and init.name == "__init__":
+                targets = [node for node in ast.walk(init) if isinstance(node, ast.Attribute) and node not in bare]
+                assigned = {node.attr for node in targets if isinstance(node.ctx, ast.Store)}
+                names = [ast.unparse(node).removeprefix("self.") for node in bare]
+                found += [f"{owner.name}.{name}" for name in names if name not in assigned]
+    return found
+
+
 @cache
 def content_of(path: Path) -> Content:
     """Parse a file. That takes seconds for all of them, so no test does it again."""
     text = path.read_text()
     module = ast.parse(text)
     writes = keyspace_writes(module) if may_not_write_keyspaces(path) else []
-    content = Content(ast.get_docstring(module) or "", [], [], writes)
+    content = Content(ast.get_docstring(module) or "", [], [], writes, late_fields(module))
     for node in ast.walk(module) if "start_soon" in text else statements(module):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             lines = (node.end_lineno or 0) - node.lineno + 1
@@ -125,6 +147,27 @@ def test_only_server_and_cli_wait_and_start_tasks() -> None:
     ]
     assert waiting == []
     assert [f"{relative(path)}:{line}" for path in MACHINES for line in content_of(path).task_starts] == []
+
+
+def test_fields_have_a_value_from_the_start() -> None:
+    # mypy takes such a field for set, so it cannot see a task that reads it too early.
+    sources = [path for path in PYTHON if path.is_relative_to(ROOT / "respkv")]
+    late = [f"{relative(path)}: {field}" for path in sources for field in content_of(path).late_fields]
+    assert late == [], "pass it to the constructor, or begin with an empty value"
+
+
+@pytest.mark.parametrize(
+    ("body", "fields"),
+    [
+        ("def __init__(self):\n  self.table: Table", ["A.table"]),
+        ("table: Table\n def __init__(self): pass", ["A.table"]),
+        ("table: Table\n def __init__(self): self.table = Table()", []),
+        ("def __init__(self):\n  local: int\n  self.table: Table | None = None", []),
+        ("field_of_a_dataclass: int", []),
+    ],
+)
+def test_late_fields_are_found(body: str, fields: list[str]) -> None:
+    assert late_fields(ast.parse(f"class A:\n {body}")) == fields
 
 
 def test_only_the_keyspace_writes_its_fields() -> None:

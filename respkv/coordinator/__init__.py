@@ -1,6 +1,7 @@
 """Carry reads and writes to the replicas of their keys, and decide when enough have answered. Pure.
 
 `coordinator`    puts reads and writes together: routes, turns, deadlines, lost nodes.
+`upcalls`        are the functions that it calls in the packages above it.
 `reads`          and `writes` open the batches of a turn, send them, and answer clients.
 `batches`        are the reads and writes of one turn that go to the same replicas, and who waits for them.
 `tallies`        decide whether a batch has its quorum. They send nothing.

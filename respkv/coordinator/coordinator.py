@@ -16,7 +16,8 @@ from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.coordinator.read_repairs import ReadRepairs
 from respkv.coordinator.reads import Reads
 from respkv.coordinator.request_stats import NEVER_SLOW, RequestStats
-from respkv.coordinator.route_table import RouteTable
+from respkv.coordinator.route_table import RouteTable, empty_table
+from respkv.coordinator.upcalls import Upcalls
 from respkv.coordinator.writes import Writes
 from respkv.ids import NodeId
 from respkv.keyspace.actor import LocalActor
@@ -42,40 +43,36 @@ class Coordinator:
         hints: HintBook,
         load_queue: LoadQueue,
         far_peers: Mapping[NodeId, float],
-        on_late: Callable[[NodeId], None],
+        upcalls: Upcalls,
         rng: random.Random,
     ) -> None:
         """`use_routes` has to follow before the first request.
 
-        See `RequestTimeouts` for `far_peers` and `on_late`. `rng` makes the next actors.
+        See `RequestTimeouts` for `far_peers`. `rng` makes the next actors.
         """
         self.me = me
         self.store = store
         self.clock = clock
         self.turn = turn
         self.load_queue = load_queue
-        self.table: RouteTable
+        self.upcalls = upcalls
+        self.table = empty_table(me, ring_size=store.layout.ring_size)
         self.quorum = Quorums(3, 2, 2, 0, 0)
         """Among the present replicas of a partition."""
         self._epoch: int | None = None
         """The epoch of the ring from which the present routes were computed."""
-        self.request_stats = request_stats = RequestStats(turn)
+        self.request_stats = request_stats = RequestStats(
+            turn,
+            lead=upcalls.lead,
+            on_ended=upcalls.on_ended,
+            on_refused_get=upcalls.on_refused_get,
+            check_string_fits=upcalls.check_string_fits,
+        )
         self.statistics = request_stats.statistics
         self.deadlines = deadlines = RequestTimeouts(
-            turn, request_stats.statistics, far_peers=far_peers, on_late=on_late
+            turn, request_stats.statistics, far_peers=far_peers, on_late=upcalls.on_late
         )
-        self.repairs = ReadRepairs(
-            me=me, store=store, turn=turn, request_stats=request_stats, deadlines=deadlines, take_in=self.take_in
-        )
-        self.reads = Reads(
-            me=me,
-            store=store,
-            load_queue=load_queue,
-            turn=turn,
-            request_stats=request_stats,
-            deadlines=deadlines,
-            repairs=self.repairs,
-        )
+        self._build_reads()
         self.local_actor = LocalActor(actor=actor, store=store, clock=clock, turn=turn, rng=rng)
         self.writes = Writes(
             me=me,
@@ -88,8 +85,30 @@ class Coordinator:
             deadlines=deadlines,
             hints=hints,
             take_in=self.take_in,
+            table=self.table,
+            upcalls=upcalls,
         )
         self.relay = self.writes.relay
+
+    def _build_reads(self) -> None:
+        self.repairs = ReadRepairs(
+            me=self.me,
+            store=self.store,
+            turn=self.turn,
+            request_stats=self.request_stats,
+            deadlines=self.deadlines,
+            take_in=self.take_in,
+            table=self.table,
+        )
+        self.reads = Reads(
+            me=self.me,
+            store=self.store,
+            load_queue=self.load_queue,
+            turn=self.turn,
+            request_stats=self.request_stats,
+            deadlines=self.deadlines,
+            repairs=self.repairs,
+        )
 
     @property
     def actor(self) -> bytes:

@@ -43,6 +43,7 @@ class Fallbacks:
         turn: Turn,
         deadlines: RequestTimeouts,
         take_in: TakeIn,
+        table: RouteTable,
         finish: Callable[[WriteBatch], None],
     ) -> None:
         """`finish` is called with a batch that has reached its quorum by the help of fallbacks."""
@@ -53,7 +54,7 @@ class Fallbacks:
         self._deadlines = deadlines
         self._take_in = take_in
         self._finish = finish
-        self.table: RouteTable
+        self.table = table
         self.in_flight: dict[int, FallbackWrite] = {}
         """What was sent to fallbacks and is not acknowledged yet, by sequence."""
 

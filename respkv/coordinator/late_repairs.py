@@ -29,14 +29,21 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 class LateRepairs:
     """Repairs the replicas that have refused a write which this node took in from another region."""
 
-    def __init__(self, *, store: Store, load_queue: LoadQueue, turn: Turn, lose: Callable[[NodeId, int], None]) -> None:
+    def __init__(
+        self,
+        *,
+        store: Store,
+        load_queue: LoadQueue,
+        turn: Turn,
+        lose: Callable[[NodeId, int], None],
+        takes_fallback_repairs: Callable[[NodeId], bool],
+    ) -> None:
         """`lose` is called with a peer and the sequence of a write if no repair can be sent, so that hints are kept."""
         self._store = store
         self._load_queue = load_queue
         self._turn = turn
         self._lose = lose
-        self.takes_fallback_repairs: Callable[[NodeId], bool]
-        """Returns whether the release of a peer knows FALLBACK_REPAIR. The package `regions` sets this."""
+        self.takes_fallback_repairs = takes_fallback_repairs
 
     def send(self, sent: WriteBatch | FallbackWrite, peer: NodeId, keys: list[bytes]) -> None:
         """Repair the keys that a peer has not stored. Its answer to the repair acknowledges all of `sent`."""

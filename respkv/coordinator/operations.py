@@ -232,8 +232,7 @@ class Operations:
             serve=serve,
         )
         self.internal_error = internal_error
-        self.lead: Callable[..., None]
-        """Runs a command on the leader of its keys: `engine.forwarding.run_words`. Set by the owner."""
+        self.lead = coordinator.upcalls.lead
         self._conditions: list[tuple[_Gathering, Callable[[], bool], float]] = []
         self._timeouts: dict[_Gathering, float] = {}
         """The deadlines of awaited results. Each blocked client has one, so they are not checked in every turn."""

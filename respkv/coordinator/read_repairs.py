@@ -53,6 +53,7 @@ class ReadRepairs:
         request_stats: RequestStats,
         deadlines: RequestTimeouts,
         take_in: TakeIn,
+        table: RouteTable,
     ) -> None:
         self._me = me
         self._layout = store.layout
@@ -60,7 +61,7 @@ class ReadRepairs:
         self._request_stats = request_stats
         self._deadlines = deadlines
         self._take_in = take_in
-        self.table: RouteTable
+        self.table = table
         self._repairs: dict[int, Repair] = {}
         self.mode = BLOCKING
 

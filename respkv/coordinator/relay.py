@@ -66,6 +66,8 @@ class Relay:
         hints: HintBook,
         deadlines: RequestTimeouts,
         fallbacks: Fallbacks,
+        table: RouteTable,
+        owed_since: Callable[[str], float],
         finish: Callable[[WriteBatch], None],
     ) -> None:
         """`finish` is called with a batch that has reached its quorum by the acknowledgement of a region."""
@@ -75,14 +77,12 @@ class Relay:
         self._deadlines = deadlines
         self._fallbacks = fallbacks
         self._finish = finish
-        self.table: RouteTable
+        self.table = table
         self.in_flight: dict[NodeId, dict[int, FarWrite]] = {}
         """For each far leader that has any: its writes by sequence, the oldest first."""
         self._unhinted: dict[str, tuple[float, float]] = {}
         """By region: when the first write was sent that got no hint, and until when that counts at least."""
-        self.owed_since: Callable[[str], float]
-        """Returns since when a region may lack writes that only a comparison can bring there, or `math.inf`. Set by
-        `regions`, which is built on the coordinator."""
+        self.owed_since = owed_since
 
     def __len__(self) -> int:
         return sum(map(len, self.in_flight.values()))

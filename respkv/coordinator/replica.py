@@ -85,6 +85,7 @@ class Replica:
         load_queue: LoadQueue,
         statistics: CoordinatorStatistics,
         has_missed_reaping: Callable[[NodeId], bool],
+        on_repaired: Callable[[list[bytes]], None],
     ) -> None:
         """`has_missed_reaping` tells whether a node may hold values whose tombstones were reaped."""
         self._statistics = statistics
@@ -112,8 +113,8 @@ class Replica:
         """Why writes are refused at present (no disk space), or empty."""
         self.takes_deletions = False
         """Whether records without a value are stored nevertheless, because they make room."""
-        self.on_repaired: Callable[[list[bytes]], None]
-        """Wakes the commands that wait for these keys. `node.wiring` sets it."""
+        self.on_repaired = on_repaired
+        """Wakes the commands that wait for these keys."""
 
     def refusal_to_store(self, pairs: list[bytes]) -> str:
         """Return why [key, record, ...] cannot be stored at present, or "" if it can."""

@@ -83,7 +83,16 @@ class Ended:
 class RequestStats:
     """What the clients of this node wait for and have waited for."""
 
-    def __init__(self, turn: Turn) -> None:
+    def __init__(
+        self,
+        turn: Turn,
+        *,
+        lead: Callable[[list[bytes], Quorums | None, Callable[[bytes], None], int], None],
+        on_ended: Callable[[Ended], None],
+        on_refused_get: Callable[[bytes], None],
+        check_string_fits: Callable[[bytes], None],
+    ) -> None:
+        """`upcalls` explains the functions."""
         self._turn = turn
         self.statistics = CoordinatorStatistics()
         self.waiting_count = 0
@@ -96,15 +105,10 @@ class RequestStats:
         that time."""
         self.slow_us = NEVER_SLOW
         """Commands that take this long are reported."""
-        self.lead: Callable[[list[bytes], Quorums | None, Callable[[bytes], None], int], None]
-        """Runs a command on the leader of its key. Set by the owner."""
-        self.on_ended: Callable[[Ended], None]
-        """Called with plain GETs and SETs that were slow or failed, and with errors that only other commands got.
-        Set by the node."""
-        self.on_refused_get: Callable[[bytes], None] = lambda error: None
-        """Counts the error of a plain GET whose read has succeeded."""
-        self.check_string_fits: Callable[[bytes], None] = lambda key: None
-        """Refuses a plain GET of a bitmap that is larger than memory. Set by the node."""
+        self.lead = lead
+        self.on_ended = on_ended
+        self.on_refused_get = on_refused_get
+        self.check_string_fits = check_string_fits
 
     def answer(self, key: bytes, record: bytes, reply_slot: ReplySlot, conn: ReplyQueue) -> None:
         """Answer a plain GET. Only the leader of a key knows the value of a string that is a collection."""

@@ -12,11 +12,16 @@ from dataclasses import replace
 from respkv.config.quorums import Quorums, resolve_quorum
 from respkv.coordinator.routes import Route, View
 from respkv.datatypes.types.entry_ids import REPLICAS_MAX, first_range
-from respkv.ids import NodeId
-from respkv.placement.ring import NOWHERE, Placement, Ring
+from respkv.ids import NO_CLUSTER, NodeId
+from respkv.placement.ring import NOWHERE, Member, Placement, Ring
 
 QuorumRule = Callable[[int, int | None], Quorums]
 """Returns the configured quorums among a number of replicas: those of a database, or for None those of the cluster."""
+
+
+def no_quorums(replicas: int, _database: int | None) -> Quorums:
+    """The `QuorumRule` of a node that has not computed its routes yet."""
+    return Quorums(replicas, 1, 1, 0, 0)
 
 
 def _able_to_lead(replicas: tuple[NodeId, ...], view: View) -> list[NodeId]:
@@ -319,3 +324,9 @@ class RouteTable:
     def stored(self, partition: int) -> Sequence[NodeId]:
         """Return the nodes that are written to."""
         return self._placements[partition].stored
+
+
+def empty_table(me: NodeId, *, ring_size: int) -> RouteTable:
+    """Return a table in which no partition has a replica. A node has it until its first turn."""
+    ring = Ring(0, NO_CLUSTER, (Member(me),), ((),) * ring_size)
+    return RouteTable(ring, view=View(me=me, usable=frozenset([me])), quorums=no_quorums)

@@ -11,7 +11,6 @@ meanwhile.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -28,6 +27,7 @@ from respkv.coordinator.restamping import Restamping
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.routes import Route
 from respkv.coordinator.tallies import NOTHING, refusal
+from respkv.coordinator.upcalls import Upcalls
 from respkv.databases import database_of
 from respkv.errors import ClockSkewError, ConsistencyChangedError, Outcome, OverloadedError, PeerProtocolError
 from respkv.ids import NodeId
@@ -55,7 +55,7 @@ def _check_available(route: Route) -> None:
 class Writes:
     """The writes that this node coordinates."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - it builds three further parts
         self,
         *,
         me: NodeId,
@@ -68,6 +68,8 @@ class Writes:
         deadlines: RequestTimeouts,
         hints: HintBook,
         take_in: TakeIn,
+        table: RouteTable,
+        upcalls: Upcalls,
     ) -> None:
         self._me = me
         self._local_actor = local_actor
@@ -92,17 +94,39 @@ class Writes:
         self._sealed: frozenset[int] = frozenset()
         self._skew_ms: int | None = None
         """How far this node's clock is off, once that is too far to stamp writes."""
-        self.on_long_hinted: Callable[[NodeId, int, list[bytes]], None]
-        """Called with a long write that becomes a hint because its owner did not acknowledge in time. The owner may
-        still do so. Set by the node."""
+        self.on_long_hinted = upcalls.on_long_hinted
+        self._has_regions = False
+        self._build_parts(hints, take_in, table, upcalls)
+
+    def _build_parts(self, hints: HintBook, take_in: TakeIn, table: RouteTable, upcalls: Upcalls) -> None:
+        store, turn, deadlines = self._store, self._turn, self._deadlines
         self._fallbacks = Fallbacks(
-            me=me, store=store, hints=hints, turn=turn, deadlines=deadlines, take_in=take_in, finish=self.finish
+            me=self._me,
+            store=store,
+            hints=hints,
+            turn=turn,
+            deadlines=deadlines,
+            take_in=take_in,
+            table=table,
+            finish=self.finish,
         )
         self.relay = Relay(
-            store=store, turn=turn, hints=hints, deadlines=deadlines, fallbacks=self._fallbacks, finish=self.finish
+            store=store,
+            turn=turn,
+            hints=hints,
+            deadlines=deadlines,
+            fallbacks=self._fallbacks,
+            table=table,
+            owed_since=upcalls.owed_since,
+            finish=self.finish,
         )
-        self.late_repairs = LateRepairs(store=store, load_queue=load_queue, turn=turn, lose=self.on_refused)
-        self._has_regions = False
+        self.late_repairs = LateRepairs(
+            store=store,
+            load_queue=self._load_queue,
+            turn=turn,
+            lose=self.on_refused,
+            takes_fallback_repairs=upcalls.takes_fallback_repairs,
+        )
 
     def __len__(self) -> int:
         return len(self._in_flight) + len(self._fallbacks.in_flight) + len(self.relay)

@@ -122,11 +122,10 @@ class Client(ReplyQueue):
         self.mode = ONE_SERVER
         """Which kind of server the node is for it."""
         self.created = self.last_active = now
-        self.last_command = "NULL"
+        self.last_command, self.resp = "NULL", 2
         self.name = self.lib_name = self.lib_version = b""
         self.prefix = SPREAD
         """What stands before the stored keys of its database (see `databases`)."""
-        self.resp = 2
         self.authenticated = self.readonly = self.was_idle = self.is_paused = False
         self.no_touch = False
         """Whether its commands do not count as uses of their keys (CLIENT NO-TOUCH)."""
@@ -160,6 +159,7 @@ class Client(ReplyQueue):
         """How it is told of changes to keys that it has read, or None."""
         self.unblock: Callable[[bytes], None] | None = None
         """While a command like BLPOP waits: ends it with this reply. An empty one means that the client is gone."""
+        self.blocked_words, self.blocked_until, self.waits = [], 0.0, []
         self.closing = self.is_dismissed = False
         """Whether the connection is closed after the replies that are pending, and whether that is because the node
         stops."""

@@ -16,9 +16,15 @@ class CommandHost(Host):
     def __init__(self, *, place_in: Callable[[int], int], reservations: Reservations) -> None:
         self._place_in = place_in
         self.reservations = reservations
-        self.scripts: Scripts
-        """Set by the owner, because scripts call back into the node. A host for copies has it only if a script runs on
-        them in a thread."""
+        self._scripts: Scripts | None = None
+
+    @property
+    def scripts(self) -> Scripts:
+        assert self._scripts is not None, "a host for copies has scripts only if one runs on them in a thread"
+        return self._scripts
+
+    def use_scripts(self, scripts: Scripts) -> None:
+        self._scripts = scripts
 
     def place_in(self, partition: int) -> int:
         return self._place_in(partition)

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Mapping
-from functools import partial
 
-from respkv import formats
 from respkv.background.local_node import LocalNode
 from respkv.cluster.ring_paxos import RingPaxos
 from respkv.ids import NodeId
@@ -52,13 +50,6 @@ class Regions:
             on_entered=waking.wake,
         )
         self._exchange_server = FarExchangeServer(local, spread=self.entrance.spread, figures=figures)
-        writes = local.coordinator.writes
-        # Set here, because the comparisons need the coordinator and so are built after it.
-        writes.relay.owed_since = self.comparisons.owed_since
-        # Only writes from other regions need this, and the coordinator does not know which release a peer runs.
-        writes.late_repairs.takes_fallback_repairs = partial(
-            local.upgrades.is_read_by, feature=formats.FALLBACK_REPAIRS
-        )
 
     def rpc_handlers(self) -> list[RpcHandler]:
         return [*self._exchange_server.rpc_handlers(), acks.rpc_handler(self._coordinator)]

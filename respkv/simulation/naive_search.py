@@ -261,8 +261,8 @@ class _Query:
     def __init__(self, rng: random.Random, schema: Schema) -> None:
         self._schema = schema
         self._target = target = _draw_value(rng, "VECTOR")
-        self._test: Test
-        text, self._test = _draw_filter(rng, schema, target, 3) if rng.random() < 0.85 else ("*", lambda _: True)
+        text, test = _draw_filter(rng, schema, target, 3) if rng.random() < 0.85 else ("*", lambda _: True)
+        self._test: Test = test
         self.nearest = rng.choice((1, 3, 10, 100)) if rng.random() < 0.3 else None
         if self.nearest:
             text = f"({text})=>[KNN {self.nearest} @v $vector AS d]"

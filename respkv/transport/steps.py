@@ -111,20 +111,23 @@ class Result(Generic[T]):
     The timeout begins with the yield. A value that comes later is kept, but nothing happens.
     """
 
-    __slots__ = ("is_set", "resume", "timeout_s", "value")
-
-    value: T
+    __slots__ = ("_delivered", "is_set", "resume", "timeout_s")
 
     def __init__(self, *, timeout_s: float = math.inf) -> None:
-        """`value` exists once `is_set` is true."""
+        self._delivered: tuple[T, ...] = ()
         self.timeout_s = timeout_s
         self.is_set = False
         self.resume: Callable[[], None] | None = None
         """Set by the operation that waits."""
 
+    @property
+    def value(self) -> T:
+        assert self.is_set, "the result has not been delivered"
+        return self._delivered[0]
+
     def set(self, value: T) -> None:
         """Deliver the value, once."""
-        self.value = value
+        self._delivered = (value,)
         self.is_set = True
         if self.resume is not None:
             self.resume()

@@ -43,6 +43,7 @@ from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.routes import View
+from respkv.coordinator.upcalls import Upcalls
 from respkv.errors import ClientError
 from respkv.formats import NEWEST, FixedFeatures
 from respkv.ids import NO_CLUSTER
@@ -194,12 +195,18 @@ class Bench:
             hints=self.hints,
             load_queue=self.load_queue,
             far_peers={},
-            on_late=lambda _: None,
+            upcalls=Upcalls(
+                lead=pytest.fail,
+                on_late=lambda _: None,
+                on_ended=lambda _: None,
+                on_refused_get=lambda _: None,
+                check_string_fits=lambda _: None,
+                on_long_hinted=lambda *_: None,
+                owed_since=lambda _: math.inf,
+                takes_fallback_repairs=lambda _: True,
+            ),
             rng=random.Random(actor),
         )
-        self.coordinator.relay.owed_since = lambda _: math.inf
-        self.coordinator.request_stats.on_ended = lambda _: None
-        self.coordinator.writes.on_long_hinted = lambda *_: None
         self.replica = Replica(
             store=self.store,
             turn=self.turn,
@@ -207,8 +214,8 @@ class Bench:
             load_queue=self.load_queue,
             statistics=self.coordinator.statistics,
             has_missed_reaping=lambda _: False,
+            on_repaired=lambda _: None,
         )
-        self.replica.on_repaired = lambda _: None
         self.executor = Executor(
             self.coordinator,
             self.replica,
@@ -220,13 +227,13 @@ class Bench:
             features=FixedFeatures(NEWEST),
             resets=resets_alone(),
             internal_error=lambda _: None,
-        )
-        self.executor.others = OtherWays(
-            redirect=pytest.fail,
-            decide=pytest.fail,
-            hold=pytest.fail,
-            repair=lambda _: None,
-            must_wait=lambda _, found: bool(found.ahead or found.lacking_count),
+            others=OtherWays(
+                redirect=pytest.fail,
+                decide=pytest.fail,
+                hold=pytest.fail,
+                repair=lambda _: None,
+                must_wait=lambda _, found: bool(found.ahead or found.lacking_count),
+            ),
         )
 
     def use_routes(self, table: RouteTable) -> None:

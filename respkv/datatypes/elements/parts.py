@@ -26,12 +26,14 @@ from respkv.datatypes.elements.cells import (
     without,
 )
 from respkv.datatypes.elements.directory import Directory
-from respkv.datatypes.elements.numbers import Numbers
+from respkv.datatypes.elements.numbers import DECIMALS, Numbers
 from respkv.datatypes.elements.receipts import remainder
 from respkv.datatypes.elements.sections import Cells, as_section
 from respkv.pulse import PULSE
 from respkv.versions.records import ACTOR_AT, VERSION_BYTES, have_same, stamp_at
 
+_NO_CONTEXT: Final = CausalContext()
+"""Shared by all new parts, which only read their context."""
 CHUNK_CELLS: Final = 256
 """A bulk load versions and packs this many cells at a time."""
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -115,7 +117,7 @@ class Part:
     def __init__(self, cells: Cells) -> None:
         self.cells = cells
         self.kind = 0
-        self.numbers: Numbers
+        self.numbers: Numbers = DECIMALS
         self.receipts: Cells | None = None
         """The receipts of the key, if it has any. Set with `kind` and `numbers` by `use_receipts`."""
         self.reset: list[tuple[bytes, bytes]] | None = None
@@ -126,7 +128,7 @@ class Part:
         """The leader's changes since the last delta."""
         self.version = b""
         """The version of the current change."""
-        self.context: CausalContext
+        self.context = _NO_CONTEXT
         """The causal context of this copy. Set when a change begins."""
 
     def __len__(self) -> int:

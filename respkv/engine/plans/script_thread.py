@@ -312,7 +312,8 @@ class _Run(ScriptThread):
         # A leader that sends sections may have heard of the format before this node.
         self.makes_patches = bool(sections) or scripts_of(request).node.want_patches()
         self.patches = b""
-        self.scripts = self.copies.host.scripts = scripts_of(request).in_thread(self.turn, self.clock)
+        self.scripts = scripts_of(request).in_thread(self.turn, self.clock)
+        self.copies.host.use_scripts(self.scripts)
         room = request.context.executor.keyspace.room
         self.scripts.is_database_full = room is not None and room.is_full(list(records))
         self.names = self.scripts.names = ListedNames(request.context.store.layout, listing)

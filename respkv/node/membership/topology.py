@@ -29,7 +29,7 @@ from respkv.cluster.state import ClusterState
 from respkv.config.shared_config import effective_sloppy, marked_nodes, quorums_among
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
-from respkv.coordinator.route_table import QuorumRule, RouteTable
+from respkv.coordinator.route_table import QuorumRule, RouteTable, no_quorums
 from respkv.coordinator.routes import View
 from respkv.ids import NodeId
 from respkv.leader.executor import Executor
@@ -98,7 +98,7 @@ class Topology:
         """What the present routes were made of."""
         self._rule: tuple[object, ...] = ()
         """The settings from which the present quorums follow."""
-        self._quorums: QuorumRule
+        self._quorums: QuorumRule = no_quorums
         self._transition_hash = 0
         self._transition_since = 0.0
         self._forget_gossip()

@@ -69,8 +69,9 @@ class Replica:
             load_queue=load_queue,
             statistics=CoordinatorStatistics(),
             has_missed_reaping=lambda _: False,
+            on_repaired=lambda _: None,
         )
-        copies.holds, copies.on_repaired = [True] * 16, lambda _: None
+        copies.holds = [True] * 16
         self.bytes_answered = self.longest_answer_bytes = 0
         self.local: Any = SimpleNamespace(
             store=store,
