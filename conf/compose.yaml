@@ -34,14 +34,14 @@ volumes: { node1: , node2: , node3: }
 
 configs:
   respkv.conf:
-    # The same for all nodes, also for those that you add.
+    # The same for all nodes, also for those that you add. Images of earlier releases skip a line with #!since.
     content: |
       bind *
       port 6379
       cluster-nodes node1:6379 node2:6379 node3:6379
       dir /data
       maxmemory 1gb
-      edit-quorum majority
+      #!since 0.8.0 edit-quorum majority
       include /etc/respkv/secret.conf
 
 secrets:

@@ -27,7 +27,7 @@ data:
     cluster-port 16379
     cluster-nodes respkv-0.respkv:6379 respkv-1.respkv:6379 respkv-2.respkv:6379
     dir /data/respkv
-    edit-quorum majority
+    #!since 0.8.0 edit-quorum majority
     maxmemory 1024mb
     include /etc/respkv/secret.conf
 ---
@@ -152,7 +152,7 @@ spec:
         app.kubernetes.io/name: respkv
         app.kubernetes.io/instance: "respkv"
       annotations:
-        checksum/conf: eca88e330b7a1eda5a731af673d381143e802fb32ea288e3278b5bfa2345db86
+        checksum/conf: 8863d538d4d5374ebac5d3a23bdf57182d1a73df3910ab6c2af1a36b46295cb6
     spec:
       automountServiceAccountToken: false
       # A Service of some other program could otherwise set variables such as RESPKV_PORT.

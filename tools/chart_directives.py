@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
+from respkv import __version__
 from respkv.config import directive as kinds
 from respkv.config.command_names import FURTHER_CATEGORIES, KNOWN_COMMANDS
 from respkv.config.directives import ACCEPTED
@@ -15,10 +16,12 @@ from respkv.config.redis_directives import Only
 from respkv.engine.users import CATEGORIES
 
 HEADING: Final = (
-    "# Generated. What the chart accepts under `config`. Columns: name, usual name, minimum, maximum, pattern, advice."
+    "# Generated. What the chart accepts under `config`. "
+    "Columns: name, usual name, minimum, maximum, pattern, first release (empty up to 0.7.0), advice."
 )
 ONE_ARGUMENT: Final = "one argument"
 """The chart counts the arguments of the directives whose advice begins with this."""
+_COLUMNS_COUNT: Final = 7
 _INTEGER: Final = "0|-?[1-9][0-9]{0,18}"
 _MEMORY: Final = "[0-9]{1,19}[kmg]?b?"
 _NAME: Final = "[-_.a-z0-9]"
@@ -126,12 +129,18 @@ def form_of(directive: kinds.AnyDirective) -> Form:
             return _BY_NAME.get(directive.name, Form(".*", "text"))
 
 
-def table() -> str:
-    """Return the text of the file. Tabs separate the columns."""
+def table(former: str) -> str:
+    """Return the text of the file. Tabs separate the columns. A name that `former` lacks is new in this release."""
+    releases = {row[0]: row[5] for line in former.splitlines() if len(row := line.split("\t")) == _COLUMNS_COUNT}
     rows = {name: (directive.name, form_of(directive)) for name, directive in ACCEPTED.items()}
     rows |= {name: (name, _BY_NAME[name]) for name in ("include", "user")}
     lines = [
-        "\t".join(map(str, (name, usual, form.minimum, form.maximum, form.pattern, form.advice)))
+        "\t".join(
+            map(
+                str,
+                (name, usual, form.minimum, form.maximum, form.pattern, releases.get(name, __version__), form.advice),
+            )
+        )
         for name, (usual, form) in sorted(rows.items())
     ]
     return "\n".join([HEADING, *lines]) + "\n"

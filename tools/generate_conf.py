@@ -40,6 +40,9 @@ all files that match a pattern like /etc/respkv/*.conf. If a directive is set se
 Options of the command line, such as --port 7001, override this file. The file may be UTF-8, or UTF-16 with \
 a byte order mark. With all that it includes, it may have 4 MB.
 
+A line that begins with `#!since RELEASE` is no comment: the rest of it counts from that release on, so nodes of \
+several releases can share a file.
+
 Numbers of bytes may have a unit: 1k is 1000 bytes and 1kb is 1024 bytes, and so on for m, mb, g and gb.
 
 Scope `cluster`: all nodes have the same value, and CONFIG SET on any node changes it everywhere. The cluster \
@@ -91,7 +94,7 @@ def reference_conf() -> str:
 
 def names() -> str:
     """Return the text of conf/helm/directives.txt."""
-    return table()
+    return table(NAMES.read_text())
 
 
 def database_documentation() -> list[tuple[AnyDirective, str]]:

@@ -112,7 +112,8 @@ def directives_without_meaning_table() -> str:
 
 def refused_directives_table() -> str:
     """Return the directives of Redis that are refused, with the values that are accepted all the same."""
-    rows = [f"`{name}` | never | {reason}" for name, reason in redis_directives.REFUSED.items()]
+    accepted = {"loadmodule": ", ".join(f"{name}.so" for name in redis_directives.MODULES)}
+    rows = [f"`{name}` | {accepted.get(name, 'never')} | {reason}" for name, reason in redis_directives.REFUSED.items()]
     rows += _rows_of_values(redis_directives.Restricted)
     return _table("directives | accepted | why, and what to use instead", rows)
 

@@ -39,7 +39,7 @@ storage:
 
 # Any directives of docs/reference/configuration.md, written as in the file. A list gives one line for each item.
 # A change restarts the pods in turn. Unless you set edit-quorum, it is majority: an edited user or directive of the
-# cluster counts once most pods have restarted.
+# cluster counts once most pods have restarted. An image that is older than a directive ignores it.
 #   config:
 #     write-quorum: all
 #     db1-consistency: linearizable

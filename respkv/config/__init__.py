@@ -17,5 +17,6 @@
 `last_start` remembers those lines, so that the next start can tell which were edited, and vote on them.
 `revocations` remembers the passwords that were taken from users.
 `quoting` splits lines into words. `conf_file` reads redis.conf and the command line, and does CONFIG REWRITE.
+`since` reads the lines that only later releases obey.
 `includes` finds the files that a configuration includes, and reads single directives from them.
 """

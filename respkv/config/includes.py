@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 
 from respkv.config.quoting import split_words
+from respkv.config.since import in_this_release
 from respkv.errors import ConfigurationError
 
 Reader = Callable[[str], Iterable[tuple[str, str]]]
@@ -59,7 +60,8 @@ def last_arguments(path: str, *, read: Reader) -> dict[str, list[str]]:
             characters_count += len(text) + len(source)
             if depth > INCLUDE_DEPTH_MAX or characters_count > TEXT_BYTES_MAX:
                 raise ConfigurationError(f"{source} is included too deeply, or makes the configuration too long")
-            for line in text.encode("utf-8", "surrogateescape").split(b"\n"):
+            for raw in text.split("\n"):
+                line = in_this_release(raw).encode("utf-8", "surrogateescape")
                 words = None if line.lstrip().startswith(b"#") else split_words(line)
                 if words is None or len(words) < 2:
                     continue

@@ -344,11 +344,31 @@ class Unsupported:
     slowlog_entry_max_string_len = Integer("128", minimum=1, maximum=INT64_MAX, caveat=Only(("128",), _SLOWLOG))
 
 
+MODULES = {
+    "rejson": "",
+    "redisearch": "",
+    "redisbloom": "",
+    "redistimeseries": "respkv has no time series, so the commands TS.* are unknown",
+}
+"""The modules that the packages of Redis 8 load, by the names of their files. Each is built in, or has a warning."""
+
+
+def module_warning(arguments: list[str]) -> str | None:
+    """Return the warning for a line `loadmodule`, which is empty if it needs none, or None if the line is refused."""
+    file = "".join(arguments[:1]).rpartition("/")[2]
+    name = file.partition(".")[0].removeprefix("lib")
+    if name not in MODULES:
+        return None
+    if MODULES[name]:
+        return f"loadmodule {name} has no effect: {MODULES[name]}"
+    return f"the arguments of loadmodule {name} have no effect: its commands are built in" if arguments[1:] else ""
+
+
 REFUSED = {
     "loadmodule": "respkv cannot load modules, and has JSON, search and Bloom filters built in: remove the line",
     "sentinel": "this is a file of Redis Sentinel, and nodes fail over without it: start them from the file of Redis",
 }
-"""Lines that are refused whatever their arguments are. As in Redis, CONFIG does not know them."""
+"""Lines that are refused, unless they load one of `MODULES`. As in Redis, CONFIG does not know them."""
 
 
 def declared_in(group: type) -> list[AnyDirective]:

@@ -14,6 +14,7 @@ from respkv.config.directive import InvalidArgumentError
 from respkv.config.directives import ACCEPTED
 from respkv.config.includes import last_arguments
 from respkv.config.memory import resident_bytes_max
+from tests.support.chart import all_defaults, only
 from tools.chart import ALL_OFF, ALL_ON, ALTERNATIVES, CHART, MANIFEST, ChartError, manifest, notes, objects_in, render
 from tools.chart_directives import CIPHERS, form_of
 from tools.generate_conf import NAMES, names
@@ -21,11 +22,6 @@ from tools.generate_conf import NAMES, names
 needs_helm = pytest.mark.stock("helm")
 SECRET = {"clusterSecret": "0123456789abcdef", "password": "one"}
 TLS = {"enabled": True, "existingSecret": "certificate"}
-
-
-def only(objects, kind):
-    (found,) = (each for each in objects.values() if each["kind"] == kind)
-    return found
 
 
 def settings_of(objects):
@@ -145,14 +141,18 @@ def test_less_usual_values_are_accepted():
 @pytest.mark.slow
 @needs_helm
 def test_the_chart_accepts_the_default_of_every_directive_that_it_does_not_set_itself():
-    own = (
-        r"requirepass|cluster-(secret.*|nodes|announce-.*)|(.*-)?port|tls-(.*-file|auth-clients|cluster|replication)"
-        r"|archive-.*|sigterm-.*|bind|dir|daemonize|machine-name|maxmemory|rename-command"
-    )
-    config = {name: each.default for name, each in ACCEPTED.items() if not re.fullmatch(own, name)}
-    config["proc-title-template"] = f'"{config["proc-title-template"]}"'
-    text = render({"config": config})
-    assert all(f"    {name} " in text for name in config)
+    config = all_defaults()
+    assert config.keys() <= set(re.findall(r"^    (?:#!since \S+ )?(\S+) ", render({"config": config}), re.MULTILINE))
+
+
+@pytest.mark.slow
+@needs_helm
+def test_this_release_obeys_the_lines_that_earlier_ones_skip_and_the_notes_name_them():
+    values = {"config": {"hold-format": True}}
+    settings = settings_of(objects_in(render(values)))
+    assert (settings.edit_quorum, settings.show("hold-format")) == ("majority", "yes")
+    for tag, ignored in {"v0.7.0-arm64": ["edit-quorum", "hold-format"], "0.8.0": [], "2026.01.05": []}.items():
+        assert re.findall(r"it ignores (\S+),", notes(values | {"image": {"tag": tag}})) == ignored
 
 
 def test_the_patterns_of_the_chart_accept_what_a_node_accepts():

@@ -79,6 +79,17 @@ def test_lines_of_save_add_up_and_config_set_replaces_them() -> None:
         assert started("a.conf", *options, read=folder(a_conf=text)).settings.show("save") == ""
 
 
+def test_the_modules_of_redis_8_are_accepted_and_the_log_says_what_is_missing() -> None:
+    text = "".join(f"loadmodule /usr/lib/redis/modules/{name}.so\n" for name in ("redisbloom", "redisearch", "rejson"))
+    start = started("a.conf", read=folder(a_conf=text))
+    assert (start.settings, start.warnings(), rewrite(text, start.settings)) == (Settings(), [], text)
+    options = shlex.split("--loadmodule ./redistimeseries.so --loadmodule libredisearch.so MAXSEARCHRESULTS 10")
+    assert started(*options).warnings() == [
+        "loadmodule redistimeseries has no effect: respkv has no time series, so the commands TS.* are unknown",
+        "the arguments of loadmodule redisearch have no effect: its commands are built in",
+    ]
+
+
 def test_old_names_are_the_same_directives() -> None:
     settings = started("--slave-priority", "7", "--commandlog-execution-slower-than", "5").settings
     assert (settings.show("replica-priority"), settings.slowlog_log_slower_than) == ("7", 5)
@@ -89,7 +100,8 @@ def test_old_names_are_the_same_directives() -> None:
     [
         ("replicaof 10.0.0.1 6379", "cluster-nodes"),
         ("slaveof 10.0.0.1 6379", "respkv import"),
-        ("loadmodule /lib/rejson.so", "cannot load modules"),
+        ("loadmodule /rejson.so/redisgears.so hush", "cannot load modules"),
+        ("loadmodule", "cannot load modules"),
         ("sentinel auth-pass mymaster hush", "Redis Sentinel"),
         ("aof-load-truncated no", "appendfsync always"),
         ("maxmemory-clients 101%", "less or equal to 100"),

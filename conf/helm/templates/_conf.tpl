@@ -52,7 +52,34 @@ A tenth of the limit is left for these keys and for the buffers of clients. Half
 {{- add (div (add (div (mul $maxmemory 3) 2) $cache) 1048576) (include "respkv.baseMemory" .) -}}
 {{- end }}
 
+{{/*
+All pods read this file, whatever their image: old ones during a rollout, and those of a pinned or rolled back image. So
+each directive that an earlier release would refuse gets "#!since RELEASE", which makes that release skip the line.
+*/}}
 {{- define "respkv.conf" -}}
+{{- $releases := dict }}
+{{- range .Files.Lines "directives.txt" }}
+{{- $row := splitList "\t" . }}
+{{- if gt (len $row) 5 }}{{ $_ := set $releases (first $row) (index $row 5) }}{{ end }}
+{{- end }}
+{{- $lines := list }}
+{{- range $line := include "respkv.directives" . | splitList "\n" }}
+{{- with get $releases (splitList " " $line | first) }}{{ $line = printf "#!since %s %s" . $line }}{{ end }}
+{{- $lines = append $lines $line }}
+{{- end }}
+{{- join "\n" $lines -}}
+{{- end }}
+
+{{/* Release 0.8.0 skips even the lines of its own directives, so it gets them as arguments. A list in YAML. */}}
+{{- define "respkv.skippedArguments" -}}
+{{- if include "respkv.imageRelease" . | hasPrefix "0.8." }}
+{{- range regexFindAll `(?m)^#!since 0\.8\.0 .*` (include "respkv.conf" .) -1 }}
+- {{ trimPrefix "#!since 0.8.0 " . | print "--" | quote }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "respkv.directives" -}}
 {{- $name := include "respkv.name" . }}
 {{- $onlyTls := include "respkv.onlyTls" . }}
 {{- $port := $onlyTls | empty | ternary "6379" (printf "%d@16379" (int .Values.tls.port)) -}}

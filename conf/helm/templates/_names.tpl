@@ -29,6 +29,12 @@
 {{- .Values.storage.className | default $class -}}
 {{- end }}
 
+{{/* The release in the tag of the image, as in 0.8.0 or v0.8.0-arm64. Empty for other tags. */}}
+{{- define "respkv.imageRelease" -}}
+{{- $tag := regexFind `:v?((0|[1-9][0-9]?)\.){2}(0|[1-9][0-9]?)([-_:@]|$)` (print .Values.image.repository ":" .Values.image.tag) }}
+{{- regexFind `[0-9.]+` $tag -}}
+{{- end }}
+
 {{/* Empty unless the image is of release 0.6.0, whose node would not start with the options that came later. */}}
 {{- define "respkv.hasEarlierImage" -}}
 {{- regexFind `:v?0\.6\.0:?(@|$)` (print .Values.image.repository ":" .Values.image.tag) -}}

@@ -78,6 +78,9 @@ spec:
             - --availability-zone
             - $(POD_ZONE)
             {{- end }}
+            {{- range include "respkv.skippedArguments" . | fromYamlArray }}
+            - {{ quote . }}
+            {{- end }}
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: POD_MACHINE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
