@@ -8,7 +8,7 @@ not hold up the event loop. Each result goes back to the node as an *arrival*, a
 Rule 1: `obey` writes the log before the frames and replies of the turn are sent. All other work is done by the tasks of
 `run`.
 Rule 2: Calls that hold the GIL (writing and scanning tables) run on the event loop in short batches. Calls that release
-it (sync, reads of single keys, write_out) run in threads. Syncs and loads have threads of their own.
+it (sync, reads of single keys, flushes, compactions) run in threads. Syncs and loads have threads of their own.
 Rule 3: WRITTEN_OUT is reported after the results of all reads that began before `write_out` ended. The node may then
 drop the records from memory, and an older read may not have seen them in the tables.
 Rule 4: Errors are not handled: they end the process.
@@ -186,7 +186,7 @@ class Disk:
         """The ends of the scans whose results were not reported yet."""
         self._threads = trio.CapacityLimiter(math.inf)
         """Each task uses one thread at most. It must not wait for other users of trio's default limiter."""
-        self._compactions = Compactions(tables, threads=self._threads, is_disk_full=is_disk_full)
+        self._compactions = Compactions(tables, sync_log=log.sync, threads=self._threads, is_disk_full=is_disk_full)
         self._is_quiet = False
         self._next_write: trio.Event | None = None
         self._free_bytes = free_disk_bytes(directory)
@@ -377,7 +377,7 @@ class Disk:
         took_s = await self._write(functools.partial(self._tables.write, batch))
         if is_last:
             began = time.monotonic()
-            await trio.to_thread.run_sync(self._tables.end_buffer, limiter=self._threads)
+            await self._compactions.end_buffer()
             self._write_stalls_total += int((time.monotonic() - began) / STALL_PAUSE_S)
         return took_s
 

@@ -80,7 +80,7 @@ def _reads(tables: Tables) -> Iterator[CallPath]:
     yield calling("purge_below", partial(tables.purge_below, bytes(STAMP_BYTES), range(1, 2), rows_max=2))
     yield calling("statistics", tables.statistics)
     yield calling("file_counts", tables.file_counts)
-    yield calling("is_compacting", tables.is_compacting)
+    yield calling("is_buffer_empty", tables.is_buffer_empty)
 
 
 def _damaged_reads(tables: Tables) -> Iterator[CallPath]:
@@ -105,5 +105,5 @@ def _writes(tables: Tables) -> Iterator[CallPath]:
     yield in_turn("write, with stalls", lambda key: tables.write([(1, key, _RECORD), (2, key, None)]), _KEYS)
     yield CallPath("write_out", write_and_flush, calls_max=5000)
     yield CallPath("purge_ranges", write_and_purge, calls_max=5000)
-    yield CallPath("compact_older_than", partial(tables.compact_older_than, None), calls_max=1000)
+    yield CallPath("compact", tables.compact, calls_max=1000)
     yield calling("write_out, nothing to flush", tables.write_out)

@@ -3,10 +3,13 @@
 `row_keys` has the keys of the rows. RocksDB's own write-ahead log is off, because the commit log keeps everything until
 `write_out` has returned.
 
-These properties of rocksdict 0.3.29 were measured. They decide which thread may call what:
+These properties of rocksdict 0.3.29 were measured, or read in its source. They decide which thread may call what:
 
+- Only `get` with a list, `flush`, `compact_range` and `close` release the GIL. So `get_many`, `end_buffer`, `write_out`
+  and `compact` belong in a thread. For any other call a thread does not help.
 - `write`, `purge_below` and scans hold the GIL while they work. The event loop calls them, in batches of far less than
-  a millisecond. `get_many` and `write_out` release the GIL and belong in a thread.
+  a millisecond. Properties and `live_files` only read memory.
+- `set_options` holds the GIL through three syncs, so the options of open tables must not be changed.
 - `key_may_exist` looks only into the write buffers, the filters and the block cache, so it never waits for the disk.
   Blocks enter the cache when `get_many` or a scan has read them and checked their checksums.
 - `key_may_exist(fetch=True)` leaks 32 bytes whenever it finds that a row is absent. With `fetch=False` it does the same
@@ -20,8 +23,8 @@ These properties of rocksdict 0.3.29 were measured. They decide which thread may
 - A step of an iterator passes deleted rows at about a microsecond each. With a limit on skipped rows it fails
   with "Result incomplete", and does not report how far it got.
 - `close` flushes the write buffers, and so does freeing the object. No option of rocksdict turns that off.
-- `compact_range` flushes the write buffers, which breaks rule 5 of `server.disk`. It also takes whole files, however
-  narrow its range is, and a stop would have to wait for it. `compact_older_than` has none of these problems.
+- `compact_range` flushes the write buffers once, at its beginning. It reports no errors: the next write fails instead.
+  Only `cancel_all_background` interrupts it, after which every flush fails.
 - Without raw mode rocksdict unpickles the values that it reads, which runs code from a file.
 """
 
@@ -30,6 +33,7 @@ from __future__ import annotations
 import ctypes
 import resource
 import struct
+import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -55,6 +59,7 @@ _PREFIX = struct.Struct(">HQ")
 _PARTITION = struct.Struct(">H")
 _PREFIX_BYTES: Final = _PREFIX.size
 _WATERMARK_KEY: Final = _PREFIX.pack(META_PARTITION, 0) + b"watermark"
+_UNUSED_KEY: Final = _PREFIX.pack(META_PARTITION, 0) + b"unused"
 NEWEST_ROW: Final = row_key(META_PARTITION, NEWEST_KEY)
 
 _BLOOM_BITS_PER_KEY: Final = 10
@@ -78,9 +83,8 @@ the last block."""
 _BUFFER_BYTES_PER_ROW: Final = 64
 _LOG_FILE_BYTES_MAX: Final = 1 << 20
 _LAST_LEVEL: Final = 6
-_USUAL_AGE_S: Final = 30 * 86400  # RocksDB's default.
-# RocksDB's default: 25 files of a level.
 _COMPACTION_BYTES_MAX: Final = 25 * (64 << 20)
+"""The input of one step of a compaction: 25 files of a level."""
 
 
 def open_files_allowed() -> int:
@@ -137,6 +141,10 @@ class Tables:
         """The newest stamp in the tables. A node calls `read_newest` to load it before it writes."""
         self._bounds = PartitionBounds(newest=0 if self._is_empty else None, may_have_roots=not self._is_empty)
         self._deletions = Deletions()
+        self._is_paused = False
+        self._is_closing = False
+        self._compacting = threading.Lock()
+        """Held by the thread that runs `compact`."""
 
     def read_newest(self) -> None:
         self.newest = NewestStamp(row=self.get_raw(NEWEST_ROW), watermark=self.watermark())
@@ -333,6 +341,8 @@ class Tables:
         return self._commit(batch)
 
     def _commit(self, batch: rocksdict.WriteBatch) -> bool:
+        if self._is_paused:
+            return False
         self._is_empty = False
         with _explained("write to the tables"):
             try:
@@ -352,7 +362,7 @@ class Tables:
         return self.get_raw(_WATERMARK_KEY)
 
     def stalled(self) -> bool:
-        """Whether RocksDB delays or stops writes, so that `write` would return False."""
+        """Whether RocksDB delays or stops writes."""
         return bool(self._number("is-write-stopped") or self._number("actual-delayed-write-rate"))
 
     def size_bytes(self) -> int:
@@ -375,21 +385,28 @@ class Tables:
             deletions_count=sum([file["num_deletions"] for file in files if file["level"] < _LAST_LEVEL]),
         )
 
-    def compact_older_than(self, age_s: int | None) -> None:
-        """Make RocksDB move all files with older rows to the last level, which drops deleted rows. None ends that.
+    def pause_writes(self) -> bool:
+        """Refuse writes as in a stall, until `resume_writes`. Returns False, without pausing, if RocksDB is stalling.
 
-        This returns before the work is done. Call it in a thread, because it syncs a small file.
+        The write buffer is not empty afterwards, so `is_buffer_empty` tells when the next flush has begun.
         """
-        # The age limit does not apply to the last level that has files, even if that is level 0.
-        is_flat = age_s is not None and not any(file["level"] for file in self._rocksdb.live_files())
-        trigger = 1 if is_flat else _LEVEL0_FILES
-        with _explained("compact the tables"):
-            self._rocksdb.set_options(
-                {"ttl": str(age_s or _USUAL_AGE_S), "level0_file_num_compaction_trigger": str(trigger)}
-            )
+        self._is_paused = not self.is_buffer_empty() or self.write_raw([(_UNUSED_KEY, None)])
+        return self._is_paused
 
-    def is_compacting(self) -> bool:
-        return bool(self._number("compaction-pending") or self._number("num-running-compactions"))
+    def resume_writes(self) -> None:
+        self._is_paused = False
+
+    def is_buffer_empty(self) -> bool:
+        return not self._number("num-entries-active-mem-table")
+
+    def compact(self) -> None:
+        """Flush the write buffers and move all files to the last level, which drops deleted rows.
+
+        Call it in a thread. It may take minutes, and `close` interrupts it.
+        """
+        with self._compacting:
+            if not self._is_closing:
+                self._rocksdb.compact_range(None, None)
 
     def compaction_bytes_max(self, coming_bytes: int) -> int:
         """Return how much free disk space a compaction may need, after `coming_bytes` more were written.
@@ -413,9 +430,19 @@ class Tables:
         }
 
     def close(self) -> None:
-        """Flush the write buffers and close the tables. The log must be synced. No other thread may use the tables."""
+        """Flush the write buffers and close the tables. The log must be synced. Only `compact` may still be running."""
+        self._is_closing = True
         with _explained("close the tables"):
-            self._rocksdb.close()
+            if not self._compacting.locked():
+                self._rocksdb.close()
+                return
+            try:
+                self._rocksdb.flush()
+            finally:
+                self._rocksdb.cancel_all_background(wait=False)
+                # `close` releases the files, and then reports that it could not flush again.
+                with self._compacting, suppress(Exception):
+                    self._rocksdb.close()
 
     def abandon(self) -> None:
         """Give up the tables without a flush, as a crash would. They stay open and locked until the process ends."""
@@ -513,9 +540,12 @@ def _rocksdb_options(options: TablesOptions) -> rocksdict.Options:
     rocksdb.set_max_write_buffer_number(_WRITE_BUFFERS_MAX)
     rocksdb.set_max_background_jobs(2)
     rocksdb.set_max_open_files(options.open_files_max)
-    rocksdb.set_max_compaction_bytes(_COMPACTION_BYTES_MAX)
+    # A step of `compact` adds files until it exceeds this limit. The last one may overlap as many bytes again.
+    rocksdb.set_max_compaction_bytes(_COMPACTION_BYTES_MAX // 2)
     # Each input file of a compaction has such a buffer. The default is 2 MB.
     rocksdb.set_compaction_readahead_size(_READAHEAD_BYTES)
+    # Otherwise the last reader of a compacted file deletes it, and that may be a scan that holds the GIL.
+    rocksdb.set_avoid_unnecessary_blocking_io(True)
     rocksdb.set_bytes_per_sync(1 << 20)
     rocksdb.set_max_log_file_size(_LOG_FILE_BYTES_MAX)
     rocksdb.set_keep_log_file_num(4)

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from respkv.client.replies import why_not_ready
 from respkv.config.memory import resident_bytes_max
-from respkv.server.compactions import AGE_S
+from respkv.server.compactions import DELAY_S
 from respkv.storage.dead_space import WAIT_BYTES_PER_S, WAIT_S_MIN
 from tools.benchmarks.servers import processor_s
 from tools.benchmarks.size.keys import SHORT_BYTES, Keys
@@ -95,7 +95,7 @@ def wait_freed(node: NodeProcess, *, bytes_before: int) -> None:
 
 def wait_compacted(*nodes: NodeProcess) -> None:
     """Wait for the compaction that follows the last deletions after a while, so that its cost is counted too."""
-    time.sleep(max(map(tables_bytes, nodes)) / WAIT_BYTES_PER_S + WAIT_S_MIN + AGE_S)
+    time.sleep(max(map(tables_bytes, nodes)) / WAIT_BYTES_PER_S + WAIT_S_MIN + DELAY_S)
     wait_idle(*nodes)
 
 
