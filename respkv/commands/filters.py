@@ -60,7 +60,7 @@ def _existing(db: Keyspace, key: bytes) -> Filter:
     event="bloom.reserve",
 )
 def bf_reserve(db: Keyspace, words: list[bytes]) -> bytes:
-    """Creates a new Bloom filter."""
+    """Sets up an empty Bloom filter for a given capacity and rate of false positives."""
     if len(words) > 7:
         raise ArgumentCountError(words[0])
     error_rate = parse_double(words[2], "bad error rate")
@@ -120,7 +120,7 @@ def _add(db: Keyspace, key: bytes, items: list[bytes], *, part: Filter | None, f
 
 @write_command("BF.ADD key item", flags="write denyoom fast", group="bf", access=BOTH, event="bloom.add")
 def bf_add(db: Keyspace, words: list[bytes]) -> bytes:
-    """Adds an item to a Bloom filter, and returns whether it is new. Creates the key if it doesn't exist."""
+    """Records an item in a Bloom filter, and tells whether it was new. A missing filter gets default sizes."""
     (reply,) = _add(db, words[1], words[2:], part=db.read(words[1], FILTER_KIND), first=DEFAULT_LAYER)
     if reply.startswith(b"-"):
         raise error_from(reply)
@@ -129,7 +129,7 @@ def bf_add(db: Keyspace, words: list[bytes]) -> bytes:
 
 @write_command("BF.MADD key item ...", flags="write denyoom", group="bf", access=BOTH, event="bloom.add")
 def bf_madd(db: Keyspace, words: list[bytes]) -> bytes:
-    """Adds one or more items to a Bloom filter. Creates the key if it doesn't exist."""
+    """Does a BF.ADD for each item, and replies with the list of results."""
     return array(_add(db, words[1], words[2:], part=db.read(words[1], FILTER_KIND), first=DEFAULT_LAYER))
 
 
@@ -142,7 +142,7 @@ def bf_madd(db: Keyspace, words: list[bytes]) -> bytes:
     event="bloom.add",
 )
 def bf_insert(db: Keyspace, words: list[bytes]) -> bytes:
-    """Adds one or more items to a Bloom filter. Creates the key with the given parameters if it doesn't exist."""
+    """Works like BF.MADD, with options that size a missing filter or forbid creating it."""
     options, items = _parse_insert(words)
     capacity, error_rate = options.get(b"CAPACITY", DEFAULT_CAPACITY), options.get(b"ERROR", DEFAULT_ERROR_RATE)
     expansion = options.get(b"EXPANSION", DEFAULT_EXPANSION)
@@ -192,13 +192,13 @@ def _look_up(db: Keyspace, key: bytes, items: list[bytes]) -> list[bytes]:
 
 @key_command("BF.EXISTS key item", flags="readonly fast", group="bf")
 def bf_exists(db: Keyspace, words: list[bytes]) -> bytes:
-    """Determines whether an item may have been added to a Bloom filter."""
+    """Replies 0 if a Bloom filter has certainly not seen an item, and 1 if it probably has."""
     return _look_up(db, words[1], words[2:])[0]
 
 
 @key_command("BF.MEXISTS key item ...", flags="readonly", group="bf")
 def bf_mexists(db: Keyspace, words: list[bytes]) -> bytes:
-    """Determines whether one or more items may have been added to a Bloom filter."""
+    """Does a BF.EXISTS for each item, and replies with the list of results."""
     return array(_look_up(db, words[1], words[2:]))
 
 
@@ -211,7 +211,7 @@ def bf_card(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("BF.INFO key [CAPACITY | SIZE | FILTERS | ITEMS | EXPANSION]", flags="readonly fast", group="bf")
 def bf_info(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns information about a Bloom filter."""
+    """Shows a Bloom filter's capacity, size, layers, item count and expansion, or one of these."""
     if len(words) > 3:
         raise ArgumentCountError(words[0])
     layers = _existing(db, words[1]).layers()

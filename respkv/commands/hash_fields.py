@@ -241,7 +241,7 @@ def _persist(db: Keyspace, key: bytes, fields: Part, names: list[bytes]) -> list
     key_flags="RW access delete",
 )
 def hgetdel(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the values of fields and deletes them. Deletes the hash if no fields remain."""
+    """Takes the named fields out of a hash, and replies with what each held, or nil."""
     fields = elements_of(db, words[1], HASH_KIND)
     names = _parse_names(words)
     check_named(db, words[1], HASH, len(names))
@@ -283,7 +283,7 @@ def hgetdel(db: Keyspace, words: list[bytes]) -> bytes:
     event=_OWN_EVENTS,
 )
 def hexpire(db: Keyspace, words: list[bytes]) -> bytes:
-    """Sets the expiration time of fields in a hash."""
+    """Gives fields of a hash a deadline, from now or as a Unix time (AT), in seconds or in milliseconds (P)."""
     fields = elements_of(db, words[1], HASH_KIND)
     at_ms = _parse_time(words[2], _UNITS[words[0].upper()], command=words[0], now_ms=db.now_ms)
     names, conditions = _parse_conditions(words)
@@ -307,7 +307,7 @@ def hexpire(db: Keyspace, words: list[bytes]) -> bytes:
     f"HPERSIST key {_FIELDS}", flags="write fast", group="hash", since="7.4.0", access=WRITE, event=_OWN_EVENTS
 )
 def hpersist(db: Keyspace, words: list[bytes]) -> bytes:
-    """Removes the expiration time of fields in a hash."""
+    """Lets the named fields of a hash live without a deadline again, and replies with a code for each."""
     fields = elements_of(db, words[1], HASH_KIND)
     names = _parse_names(words)
     check_named(db, words[1], HASH, len(names))
@@ -346,7 +346,7 @@ def httl(db: Keyspace, words: list[bytes]) -> bytes:
     event=_OWN_EVENTS,
 )
 def hgetex(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the values of fields in a hash, and optionally sets their expiration time."""
+    """Reads the named fields of a hash. An option gives them a new deadline, or none, in the same step."""
     key = words[1]
     fields = elements_of(db, key, HASH_KIND)
     arguments = _Arguments(words, sets=False, now_ms=db.now_ms)
@@ -373,7 +373,7 @@ def hgetex(db: Keyspace, words: list[bytes]) -> bytes:
     event=_OWN_EVENTS,
 )
 def hsetex(db: Keyspace, words: list[bytes]) -> bytes:
-    """Sets the values of fields in a hash, and optionally their expiration time."""
+    """Writes fields of a hash together with their deadline. FNX and FXX require that none or all exist."""
     key, arguments = words[1], _Arguments(words, sets=True, now_ms=db.now_ms)
     values, at_ms = dict(zip(arguments.listed[::2], arguments.listed[1::2], strict=True)), arguments.at_ms
     check_named(db, key, HASH, len(values))

@@ -21,7 +21,7 @@ from respkv.versions.records import HASH
     "HSET key (field value) ...", flags="write denyoom fast", group="hash", since="2.0.0", access=WRITE, event="hset"
 )
 def hset(db: Keyspace, words: list[bytes]) -> bytes:
-    """Creates or modifies the value of a field in a hash."""
+    """Writes pairs of field and value to a hash, and counts the fields that are new."""
     if len(words) % 2:
         raise ArgumentCountError(words[0])
     if len(words) == 4:
@@ -36,7 +36,7 @@ def hset(db: Keyspace, words: list[bytes]) -> bytes:
     "HMSET key (field value) ...", flags="write denyoom fast", group="hash", since="2.0.0", access=WRITE, event="hset"
 )
 def hmset(db: Keyspace, words: list[bytes]) -> bytes:
-    """Sets the values of multiple fields."""
+    """Writes pairs of field and value like HSET, but replies OK instead of a count."""
     hset(db, words)
     return OK
 
@@ -51,7 +51,7 @@ def hmset(db: Keyspace, words: list[bytes]) -> bytes:
     key_flags="RW insert",
 )
 def hsetnx(db: Keyspace, words: list[bytes]) -> bytes:
-    """Sets the value of a field in a hash only when the field doesn't exist."""
+    """Adds a field to a hash and replies 1. If the field is there already, it stays and the reply is 0."""
     if words[2] in elements_of(db, words[1], HASH_KIND).cells:
         return ZERO
     db.write(words[1], HASH_KIND).put(words[2], words[3])
@@ -60,33 +60,33 @@ def hsetnx(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("HGET key field", flags="readonly fast", group="hash", since="2.0.0")
 def hget(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the value of a field in a hash."""
+    """Reads one field of a hash. The reply is nil if the field or the key is missing."""
     return bulk(get_value(db, words[1], words[2]), db.resp)
 
 
 @key_command("HMGET key field ...", flags="readonly fast", group="hash", since="2.0.0")
 def hmget(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the values of all fields in a hash."""
+    """Reads the named fields of a hash in the order given, with nil for each missing one."""
     return bulks(get_values(db, words[1], words[2:]), db.resp)
 
 
 @key_command("HGETALL key", flags="readonly", group="hash", since="2.0.0", instead="HSCAN")
 def hgetall(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns all fields and values in a hash."""
+    """Reads a whole hash as a map. For a large one, HSCAN does that in pages."""
     check_whole(db, words, words[1], kind=HASH)
     return bulk_mapping(get_all(db, words[1]), db.resp)
 
 
 @key_command("HKEYS key", flags="readonly", group="hash", since="2.0.0", instead="HSCAN with NOVALUES")
 def hkeys(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns all fields in a hash."""
+    """Lists the names of a hash's fields, without their values."""
     check_whole(db, words, words[1], kind=HASH)
     return bulks(list(elements_of(db, words[1], HASH_KIND).cells))
 
 
 @key_command("HVALS key", flags="readonly", group="hash", since="2.0.0", instead="HSCAN")
 def hvals(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns all values in a hash."""
+    """Lists what a hash's fields hold, without their names."""
     check_whole(db, words, words[1], kind=HASH)
     fields = elements_of(db, words[1], HASH_KIND)
     return bulks([fields.get(name) for name in fields.cells])
@@ -94,19 +94,19 @@ def hvals(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("HLEN key", flags="readonly fast", group="hash", since="2.0.0", access=EITHER)
 def hlen(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the number of fields in a hash."""
+    """Tells how many fields a hash has, which is 0 for a missing key."""
     return integer(len(elements_of(db, words[1], HASH_KIND).cells))
 
 
 @key_command("HEXISTS key field", flags="readonly fast", group="hash", since="2.0.0", access=EITHER)
 def hexists(db: Keyspace, words: list[bytes]) -> bytes:
-    """Determines whether a field exists in a hash."""
+    """Replies 1 if a hash has this field, and otherwise 0."""
     return ONE if words[2] in elements_of(db, words[1], HASH_KIND).cells else ZERO
 
 
 @key_command("HSTRLEN key field", flags="readonly fast", group="hash", since="3.2.0", access=EITHER)
 def hstrlen(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the length of the value of a field."""
+    """Tells how many bytes one field of a hash holds, which is 0 for a missing field."""
     return integer(len(elements_of(db, words[1], HASH_KIND).get(words[2]) or b""))
 
 
@@ -120,7 +120,7 @@ def hstrlen(db: Keyspace, words: list[bytes]) -> bytes:
     key_flags="RW delete",
 )
 def hdel(db: Keyspace, words: list[bytes]) -> bytes:
-    """Deletes one or more fields and their values from a hash. Deletes the hash if no fields remain."""
+    """Takes the named fields out of a hash, and counts those that it had. An empty hash ceases to exist."""
     return remove_named(db, words, HASH_KIND)
 
 
@@ -133,8 +133,7 @@ def hdel(db: Keyspace, words: list[bytes]) -> bytes:
     event="hincrby",
 )
 def hincrby(db: Keyspace, words: list[bytes]) -> bytes:
-    """Increments the integer value of a field in a hash by a number. \
-    Uses 0 as initial value if the field doesn't exist."""
+    """Adds a whole amount to a counter in a hash and replies with the result. A missing field counts as 0."""
     increment = parse_integer(words[3])
     value = elements_of(db, words[1], HASH_KIND).get(words[2])
     number = increment + (0 if value is None else parse_integer(value, "hash value is not an integer"))
@@ -161,8 +160,7 @@ def _add(db: Keyspace, words: list[bytes], *, amount: bytes, result: bytes) -> N
     event="hincrbyfloat",
 )
 def hincrbyfloat(db: Keyspace, words: list[bytes]) -> bytes:
-    """Increments the floating point value of a field by a number. \
-    Uses 0 as initial value if the field doesn't exist."""
+    """Adds a decimal amount, which may be negative, to the number in a field. The sum comes back as text."""
     increment = parse_float(words[3])
     if isinstance(increment, float):  # Only an infinite one is.
         raise ClientError("value is NaN or Infinity")
@@ -184,7 +182,7 @@ def hincrbyfloat(db: Keyspace, words: list[bytes]) -> bytes:
     instead="HRANDFIELD with a smaller count",
 )
 def hrandfield(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns one or more random fields from a hash."""
+    """Samples the fields of a hash. With a negative count, a field can come several times."""
     if len(words) == 2:
         return random_name(db, words[1], HASH_KIND)
     fields, names = random_names(db, words, HASH_KIND, option=b"WITHVALUES")
@@ -201,7 +199,7 @@ def hrandfield(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command(f"HSCAN key cursor:integer {SCAN_OPTIONS} [NOVALUES]", flags="readonly", group="hash", since="2.8.0")
 def hscan(db: Keyspace, words: list[bytes]) -> bytes:
-    """Iterates over fields and values of a hash."""
+    """Reads a hash page by page, as pairs of field and value. The cursor is 0 after the last page."""
     fields, cursor, names, wants_names = scan_names(db, words, HASH_KIND)
     if wants_names:
         return scan_reply(cursor, names)

@@ -52,7 +52,7 @@ _MATCH_BYTES: Final = 200
     key_flags="RW insert",
 )
 def push(db: Keyspace, words: list[bytes]) -> bytes:
-    """Adds one or more elements at the left or the right end of a list. Creates the key if it doesn't exist."""
+    """Puts elements one by one at the head (LPUSH) or tail (RPUSH) of a list, and replies with its length."""
     elements = db.write(words[1], LIST_KIND)
     elements.push(words[2:], left=words[0][:1] in b"Ll")
     return integer(len(elements.cells))
@@ -77,7 +77,7 @@ def push(db: Keyspace, words: list[bytes]) -> bytes:
     key_flags="RW insert",
 )
 def pushx(db: Keyspace, words: list[bytes]) -> bytes:
-    """Adds one or more elements at the left or the right end of a list only when the list exists."""
+    """Works like LPUSH or RPUSH on an existing list. A missing key stays missing, and the reply is 0."""
     return ZERO if db.read(words[1], LIST_KIND) is None else push(db, words)
 
 
@@ -100,8 +100,7 @@ def pushx(db: Keyspace, words: list[bytes]) -> bytes:
     instead="RPOP with a smaller count",
 )
 def pop(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns elements from the left or the right end of a list after removing them. \
-    Deletes the list if it is empty then."""
+    """Takes one element, or up to count, off the head (LPOP) or tail (RPOP) of a list."""
     left = words[0][:1] in b"Ll"
     if len(words) == 2:
         elements = db.write_existing(words[1], LIST_KIND)
@@ -145,7 +144,7 @@ def _check_end(db: Keyspace, words: list[bytes], elements: List, count: int, *, 
     key_flags="RW access delete",
 )
 def blpop(db: Keyspace, words: list[bytes]) -> bytes:
-    """Removes and returns the first or the last element of one of several lists. Blocks until there is one."""
+    """Takes an element off the head (BLPOP) or tail (BRPOP) of the first nonempty list, or waits for one."""
     parse_timeout(words[-1])
     for key in words[1:-1]:
         elements = db.write_existing(key, LIST_KIND)
@@ -181,8 +180,7 @@ def _pop_event(words: list[bytes]) -> str:
     instead="LMPOP with a smaller count",
 )
 def lmpop(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns multiple elements from one of several lists after removing them. \
-    Deletes the list if the last element was popped."""
+    """Takes up to COUNT elements off one end of the first nonempty list. BLMPOP waits if all are empty."""
     names, is_last, count = parse_pop(words, b"LEFT", b"RIGHT")
     for key in names:
         elements = db.read(key, LIST_KIND)
@@ -259,8 +257,7 @@ _move = partial(write_command, group="list", across=_move_across)
     key_flags="RW access delete, RW insert",
 )
 def lmove(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns an element after popping it from one list and pushing it to another. \
-    BLMOVE and BRPOPLPUSH block until there is one."""
+    """Transfers an element between the ends of two lists, and replies with it. The B forms wait for one."""
     from_left, to_left = _ends(words)
     if words[0][:1] in b"Bb":
         parse_timeout(words[-1])
@@ -277,7 +274,7 @@ def lmove(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("LLEN key", flags="readonly fast", group="list", access=EITHER)
 def llen(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the length of a list."""
+    """Tells how many elements a list has, which is 0 for a missing key."""
     return integer(len(elements_of(db, words[1], LIST_KIND).cells))
 
 
@@ -285,7 +282,7 @@ def llen(db: Keyspace, words: list[bytes]) -> bytes:
     "LRANGE key start:integer stop:integer", flags="readonly", group="list", instead="LRANGE with a shorter range"
 )
 def lrange(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns a range of elements from a list."""
+    """Reads a list from position start through stop. Negative positions count from the tail."""
     first, last = parse_integer(words[2]), parse_integer(words[3])
     elements = elements_of(db, words[1], LIST_KIND)
     start, stop = index_range(first, last, len(elements.cells))
@@ -295,7 +292,7 @@ def lrange(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("LINDEX key index:integer", flags="readonly", group="list")
 def lindex(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns an element from a list by its index."""
+    """Reads one position of a list, where 0 is the head and -1 the tail. Beyond the ends, the reply is nil."""
     elements = db.read(words[1], LIST_KIND)
     if elements is None:
         return db.nil
@@ -306,7 +303,7 @@ def lindex(db: Keyspace, words: list[bytes]) -> bytes:
 
 @write_command("LSET key index:integer element", flags="write denyoom", group="list", access=WRITE, event="lset")
 def lset(db: Keyspace, words: list[bytes]) -> bytes:
-    """Sets the value of an element in a list by its index."""
+    """Overwrites one position of a list. A position beyond its ends is an error."""
     elements = db.read(words[1], LIST_KIND)
     if elements is None:
         raise ClientError("no such key")
@@ -327,7 +324,7 @@ def lset(db: Keyspace, words: list[bytes]) -> bytes:
     instead="LTRIM in several steps",
 )
 def ltrim(db: Keyspace, words: list[bytes]) -> bytes:
-    """Removes elements from both ends a list. Deletes the list if all elements were trimmed."""
+    """Keeps only the positions from start through stop of a list. An empty list ceases to exist."""
     first, last = parse_integer(words[2]), parse_integer(words[3])
     cells = elements_of(db, words[1], LIST_KIND).cells
     size = len(cells)
@@ -390,7 +387,7 @@ def _find(
     instead="LPOS with a smaller MAXLEN or COUNT, or LRANGE",
 )
 def lpos(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the index of matching elements in a list."""
+    """Searches a list for a value and tells its position, or with COUNT several positions."""
     rank, count, elements_max = 1, -1, 0
     for name, (argument,) in options_in(words[3:], {b"RANK": 1, b"COUNT": 1, b"MAXLEN": 1}):
         if name == b"RANK":
@@ -425,7 +422,7 @@ def lpos(db: Keyspace, words: list[bytes]) -> bytes:
     instead="LINSERT with a pivot near the head, or LSET",
 )
 def linsert(db: Keyspace, words: list[bytes]) -> bytes:
-    """Inserts an element before or after another element in a list."""
+    """Puts a value next to the first occurrence of a pivot, and replies with the list's length, or -1 if none."""
     side = parse_choice(words[2], (b"BEFORE", b"AFTER"))
     elements = db.read(words[1], LIST_KIND)
     if elements is None:
@@ -447,7 +444,7 @@ def linsert(db: Keyspace, words: list[bytes]) -> bytes:
     instead="LREM with a smaller count or from the nearer end, or LRANGE and LSET",
 )
 def lrem(db: Keyspace, words: list[bytes]) -> bytes:
-    """Removes elements from a list. Deletes the list if the last element was removed."""
+    """Drops up to count occurrences of a value from a list: from the tail if negative, and all if 0."""
     count = parse_integer(words[2])
     elements = elements_of(db, words[1], LIST_KIND)
     found = _find(db, words, elements, words[3], left=count >= 0, matches_max=abs(count))

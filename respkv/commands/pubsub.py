@@ -64,7 +64,7 @@ _KINDS = {
     "SUBSCRIBE channel ...", flags=_FLAGS, group="pubsub", since="2.0.0", waits=True, channels=ALL, subscribes=True
 )
 def subscribe(request: Request) -> bytes:
-    """Listens for messages published to channels, or to those that match a pattern."""
+    """Has this connection receive what is published on any node to these channels, or to matches of patterns."""
     kind = _KINDS[request.words[0].upper()]
     if kind == SHARD_CHANNEL and not request.may_wait:
         raise ClientError("SSUBSCRIBE isn't allowed for a DENY BLOCKING client")
@@ -91,7 +91,7 @@ def subscribe(request: Request) -> bytes:
 @command("PUNSUBSCRIBE [pattern:pattern ...]", flags=_FLAGS, group="pubsub", since="2.0.0", waits=True, subscribes=True)
 @command("UNSUBSCRIBE [channel ...]", flags=_FLAGS, group="pubsub", since="2.0.0", waits=True, subscribes=True)
 def unsubscribe(request: Request) -> bytes:
-    """Stops listening to messages published to channels, or to those that match a pattern."""
+    """Ends the named subscriptions of this connection, or without names all of that kind."""
     kind = _KINDS[request.words[0].upper()]
     client = request.connection
     names: list[bytes | None] = [*request.words[1:]] or [name for each, name in client.topics if each == kind] or [None]
@@ -136,7 +136,7 @@ def _confirmation(request: Request, kind: int, name: bytes | None) -> bytes:
     may_replicate=True,
 )
 def publish(request: Request) -> bytes:
-    """Posts a message to a channel or a shard channel."""
+    """Delivers a message at most once to a channel's subscribers on all nodes, and counts them."""
     name, channel, message = request.words
     kind = _kind_to_publish(name, channel)
     count = request.context.messages.publish(kind, channel, message)
@@ -195,7 +195,7 @@ def _known_names(request: Request, names: Collection[bytes]) -> Collection[bytes
 @command("PUBSUB|SHARDCHANNELS [pattern:pattern]", flags=_INTROSPECTION, since="7.0.0")
 @command("PUBSUB|CHANNELS [pattern:pattern]", flags=_INTROSPECTION, since="2.8.0")
 def pubsub_channels(request: Request) -> bytes:
-    """Returns the active channels."""
+    """Names the channels that have a subscriber on any reachable node, or only those that fit a glob."""
     subcommand, *patterns = request.words[1:]
     if len(patterns) > 1:
         raise wrong_subcommand(request.words)
@@ -220,5 +220,5 @@ def pubsub_numsub(request: Request) -> bytes:
 
 @command("PUBSUB|NUMPAT", flags=_INTROSPECTION, since="2.8.0")
 def pubsub_numpat(request: Request) -> bytes:
-    """Returns a count of unique pattern subscriptions."""
+    """Tells how many different patterns the clients of all reachable nodes have given to PSUBSCRIBE."""
     return integer(len(request.context.subscriptions.names(PATTERN, without=_uncounted_nodes(request, PATTERN))))

@@ -51,7 +51,7 @@ POPPED_SINGLY_MAX: Final = 1000
     key_flags="RW insert",
 )
 def sadd(db: Keyspace, words: list[bytes]) -> bytes:
-    """Adds one or more members to a set. Creates the key if it doesn't exist."""
+    """Puts members into a set, and counts those that are new."""
     if len(words) == 3:
         return ONE if db.write(words[1], SET_KIND).put(words[2], b"") else ZERO
     check_named(db, words[1], SET, len(words) - 2)
@@ -63,26 +63,26 @@ def sadd(db: Keyspace, words: list[bytes]) -> bytes:
     "SREM key member ...", flags="write fast", group="set", access=WRITE, event="srem", key_flags="RW delete"
 )
 def srem(db: Keyspace, words: list[bytes]) -> bytes:
-    """Removes one or more members from a set. Deletes the set if the last member was removed."""
+    """Takes the named members out of a set, and counts those that it had. An empty set ceases to exist."""
     return remove_named(db, words, SET_KIND)
 
 
 @key_command("SISMEMBER key member", flags="readonly fast", group="set", access=EITHER)
 def sismember(db: Keyspace, words: list[bytes]) -> bytes:
-    """Determines whether a member belongs to a set."""
+    """Replies 1 if a set contains this value, and otherwise 0."""
     return ONE if words[2] in elements_of(db, words[1], SET_KIND).cells else ZERO
 
 
 @key_command("SMISMEMBER key member ...", flags="readonly fast", group="set", since="6.2.0")
 def smismember(db: Keyspace, words: list[bytes]) -> bytes:
-    """Determines whether multiple members belong to a set."""
+    """Replies with 1 or 0 for each value, depending on whether a set contains it."""
     members = elements_of(db, words[1], SET_KIND).cells
     return array([ONE if member in members else ZERO for member in words[2:]])
 
 
 @key_command("SMEMBERS key", flags="readonly", group="set", instead="SSCAN")
 def smembers(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns all members of a set."""
+    """Reads a whole set in one reply. For a large one, SSCAN does that in pages."""
     check_whole(db, words, words[1], kind=SET)
     return _reply(db, elements_of(db, words[1], SET_KIND).cells)
 
@@ -93,7 +93,7 @@ def _reply(db: Keyspace, members: Iterable[bytes]) -> bytes:
 
 @key_command("SCARD key", flags="readonly fast", group="set", access=EITHER)
 def scard(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the number of members in a set."""
+    """Tells the size of a set, which is 0 for a missing key."""
     return integer(len(elements_of(db, words[1], SET_KIND).cells))
 
 
@@ -107,8 +107,7 @@ def scard(db: Keyspace, words: list[bytes]) -> bytes:
     instead="SPOP with a smaller count",
 )
 def spop(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns one or more random members from a set after removing them. \
-    Deletes the set if the last member was popped."""
+    """Draws one member, or up to count, out of a set by chance. The set no longer has them afterwards."""
     if len(words) > 3:
         raise SyntaxProblemError
     count = parse_at_least(0, words[2]) if len(words) == 3 else 1
@@ -135,7 +134,7 @@ def spop(db: Keyspace, words: list[bytes]) -> bytes:
     "SRANDMEMBER key [count:integer]", flags="readonly", group="set", instead="SRANDMEMBER with a smaller count"
 )
 def srandmember(db: Keyspace, words: list[bytes]) -> bytes:
-    """Get one or multiple random members from a set."""
+    """Samples a set without changing it. With a negative count, a member can come several times."""
     if len(words) > 3:
         raise SyntaxProblemError
     return random_name(db, words[1], SET_KIND) if len(words) == 2 else bulks(random_names(db, words, SET_KIND)[1])
@@ -169,7 +168,7 @@ def _move_events(db: Keyspace, words: list[bytes]) -> str:
     key_flags="RW access delete, RW insert",
 )
 def smove(db: Keyspace, words: list[bytes]) -> bytes:
-    """Moves a member from one set to another."""
+    """Transfers a member between two sets and replies 1, or 0 if the source lacks it."""
     source = db.read(words[1], SET_KIND)
     if source is None:
         return ZERO
@@ -184,7 +183,7 @@ def smove(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command(f"SSCAN key cursor:integer {SCAN_OPTIONS}", flags="readonly", group="set", since="2.8.0")
 def sscan(db: Keyspace, words: list[bytes]) -> bytes:
-    """Iterates over members of a set."""
+    """Reads a set page by page. The cursor is 0 after the last page."""
     members, cursor, names, _ = scan_names(db, words, SET_KIND)
     return scan_reply(cursor, sorted(names, key=int) if is_intset(members.cells) else names)
 
@@ -242,7 +241,7 @@ _COMBINE: Final[dict[bytes, Callable[[list[Cells]], list[bytes]]]] = {
 @key_command("SINTER key ...", flags="readonly", group="set", instead=_IN_PARTS)
 @key_command("SUNION key ...", flags="readonly", group="set", instead=_IN_PARTS)
 def sunion(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the union, the intersection or the difference of sets."""
+    """Lists the members that are in any set (SUNION), in all (SINTER), or only in the first (SDIFF)."""
     return _reply(db, _COMBINE[words[0].upper()](_sets(db, words, words[1:])))
 
 
@@ -274,7 +273,7 @@ def sunion(db: Keyspace, words: list[bytes]) -> bytes:
     instead=_IN_PARTS,
 )
 def sunionstore(db: Keyspace, words: list[bytes]) -> bytes:
-    """Stores the union, the intersection or the difference of sets in a key."""
+    """Replaces the destination with the result of SUNION, SINTER or SDIFF, and replies with its size."""
     operation, sets = words[0].upper().removesuffix(b"STORE"), _sets(db, words, words[2:])
     # The sources are read while the destination is written, so it must not be one of them.
     if operation == b"SUNION" and any(cells.is_divided and len(cells) for cells in sets) and words[1] not in words[2:]:
@@ -297,7 +296,7 @@ def sunionstore(db: Keyspace, words: list[bytes]) -> bytes:
     instead=_IN_PARTS,
 )
 def sintercard(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the number of members of the intersect of multiple sets."""
+    """Counts what all the given sets have in common, and stops at LIMIT."""
     count = parse_at_least(1, words[1], NUMKEYS_TEXT)
     if count > len(words) - 2:
         raise ClientError("Number of keys can't be greater than number of args")

@@ -42,7 +42,7 @@ _NOT_ONE_STEP = (
 
 @command("MULTI", flags=_FLAGS, group="transactions", since="1.2.0", immediate=True, keeps_caching=True)
 def multi(request: Request) -> bytes:
-    """Starts a transaction."""
+    """Queues the following commands of this connection instead of running them, until EXEC or DISCARD."""
     client = request.connection
     if client.transaction is not None:
         raise ClientError("MULTI calls can not be nested")
@@ -61,7 +61,7 @@ def multi(request: Request) -> bytes:
     runs_queued=True,
 )
 def exec_(request: Request) -> bytes | Steps:
-    """Executes all commands in a transaction."""
+    """Runs what was queued since MULTI and lists the replies, or replies nil if a watched key has changed."""
     client = request.connection
     queued, watched, has_failed = client.transaction, client.watched, client.transaction_failed
     if queued is None:
@@ -123,7 +123,7 @@ def _apart(request: Request, queued: Queued, watched: Mapping[bytes, Watched]) -
 
 @command("DISCARD", flags=_FLAGS, group="transactions", since="2.0.0", immediate=True, waits=True)
 def discard(request: Request) -> bytes:
-    """Discards a transaction."""
+    """Throws away what was queued since MULTI, and ends all watches."""
     client = request.connection
     if client.transaction is None:
         raise ClientError("DISCARD without MULTI")
@@ -133,7 +133,7 @@ def discard(request: Request) -> bytes:
 
 @command("WATCH key ...", flags=_FLAGS, group="transactions", since="2.2.0", immediate=True, access=EITHER, reads=True)
 def watch(request: Request) -> Steps:
-    """Monitors changes to keys to determine the execution of a transaction."""
+    """Makes the next EXEC of this connection run nothing if one of these keys changes before it."""
     client = request.connection
     if client.transaction is not None:
         raise ClientError("WATCH inside MULTI is not allowed")
@@ -152,6 +152,6 @@ def watch(request: Request) -> Steps:
 
 @command("UNWATCH", flags=_FLAGS, group="transactions", since="2.2.0", waits=True)
 def unwatch(request: Request) -> bytes:
-    """Forgets about watched keys of a transaction."""
+    """Ends all watches of this connection, so that its next EXEC no longer depends on those keys."""
     request.connection.watched.clear()
     return OK

@@ -302,7 +302,7 @@ def container(name: str, *, group: str = "server", since: str, **facts: Unpack[F
     def unreachable(request: Request) -> bytes:
         raise AssertionError(request.words)
 
-    unreachable.__doc__ = f"A container for {name} commands."
+    unreachable.__doc__ = f"Does nothing without a subcommand. {name} HELP lists them."
     command(name, arity=-2, group=group, since=since, **facts)(unreachable)
     help_subcommand(name)
 
@@ -312,8 +312,8 @@ def help_subcommand(name: str, *, categories: str = "") -> None:
 
     @command(f"{name}|HELP", flags="loading stale", since="5.0.0", categories=categories)
     def show_help(_: Request) -> bytes:
-        """Returns helpful text about the different subcommands."""
-        lines = [f"{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
+        """Shows this list of subcommands, each with its arguments and what it does."""
+        lines = [f"{name} takes one of these subcommands:"]
         for subname, entry in COMMANDS[name].subcommands.items():
             lines.append(f"{subname.decode()} {usage_of(entry.syntax)}".rstrip())
             lines += [f"    {line}" for line in text_of(entry).splitlines() if line]

@@ -87,7 +87,7 @@ def test_latency_doctor_and_graph():
     assert b"disabled" in client("LATENCY", "DOCTOR")
     for age_s, milliseconds in ((130, 10), (20, 65), (0, 120)):
         world.nodes[0].context.slow_events.record("command", unix_s=now_s - age_s, milliseconds=milliseconds)
-    assert b"1. command: 3 latency spikes (average 65ms). Worst all time event 120ms." in client("LATENCY", "DOCTOR")
+    assert b"1. command: 3 samples, 65 ms on average. The longest took 120 ms." in client("LATENCY", "DOCTOR")
     title, _, *rows = client("LATENCY", "GRAPH", "command").decode().splitlines()
     assert title == "command - high 120 ms, low 10 ms (all time high 120 ms)"
     assert rows == ["  #", "  |", " #|", "_||", "", "220", "m0s", " s"]

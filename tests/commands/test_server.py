@@ -133,7 +133,7 @@ def test_each_container_has_help() -> None:
     for entry in COMMANDS.values():
         if entry.subcommands:
             lines = client(entry.name, "HELP")
-            assert lines[0] == f"{entry.name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:".encode()
+            assert lines[0] == f"{entry.name} takes one of these subcommands:".encode()
             assert str(client(entry.name, "NOSUCH")) == f"ERR unknown subcommand 'NOSUCH'. Try {entry.name} HELP."
 
 

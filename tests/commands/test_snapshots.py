@@ -105,6 +105,16 @@ def test_shutdown_save_replaces_a_running_snapshot_and_waits_for_its_own(world):
     assert world.run_until(lambda: process.stopped == 0)
 
 
+def test_bgrewriteaof_is_accepted_and_leaves_nothing_to_wait_for(world):
+    client = world.connect()
+    assert client("BGREWRITEAOF") == b"Background append only file rewriting started"
+    client("MULTI")
+    client("BGREWRITEAOF")
+    assert client("EXEC") == [b"Background append only file rewriting scheduled"]
+    assert b"aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0\r\n" in client("INFO", "persistence")
+    assert world.processes[0].snapshot_orders == []
+
+
 def test_a_transaction_may_hold_bgsave_but_not_save(world):
     client = world.connect()
     assert str(client("BGSAVE", "NOW")) == "ERR syntax error"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,7 @@ from respkv.engine.table import COMMANDS, REDIS_VERSION, all_entries, find, text
 from tests.support.harness import Connection, World
 from tests.support.script import ask
 from tests.support.stock import StockConnection, stock_server
+from tools.programs import find as find_program
 from tools.programs import redis_version
 
 # What redis-server 7.2 describes differently.
@@ -187,10 +189,29 @@ def test_keys_have_the_flags_that_redis_gives_them(stock_8: Path) -> None:
     assert {name: ours[name] for name in shared} == {name: theirs[name] for name in shared}
 
 
+def sentences(texts: list[str]) -> set[str]:
+    return {each.strip(" .").lower() for text in texts for each in re.split(r"\. |\n", text)} - {""}
+
+
+@pytest.mark.parametrize(
+    "program", [pytest.param(each, marks=pytest.mark.stock(each)) for each in ("redis-8", "valkey-9")]
+)
+def test_commands_are_described_in_our_own_words(program: str) -> None:
+    """No sentence of a summary or of HELP is among the texts in the server's program file."""
+    client = World(enable_debug_command="yes").connect()
+    names = ["DEBUG", *(entry.name for entry in COMMANDS.values() if entry.subcommands)]
+    helps = [line.decode() for name in names for line in client(name, "HELP") if line.startswith(b" ")]
+    ours = sentences([*map(text_of, all_entries()), *helps])
+    texts = re.findall(rb"[ -~]{12,}", Path(find_program(program) or program).read_bytes())
+    theirs = sentences([text.decode() for text in texts])
+    assert sum(text.startswith("returns ") for text in theirs) > 100, "the file has no summaries to compare with"
+    assert ours & theirs == set()
+
+
 def test_compiled_commands_are_described(monkeypatch: pytest.MonkeyPatch) -> None:
     # Functions that mypyc has compiled have no docstrings.
     monkeypatch.setattr(COMMANDS["INCR"].handler, "__doc__", None)
-    assert text_of(COMMANDS["INCR"]).startswith("Increments the integer value of a key by one.")
+    assert text_of(COMMANDS["INCR"]).startswith("Adds 1 to a counter")
 
 
 def test_every_command_has_a_summary_and_its_syntax() -> None:

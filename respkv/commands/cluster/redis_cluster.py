@@ -53,7 +53,7 @@ def _served_and_dead(table: RouteTable, ring_size: int) -> tuple[int, int]:
 
 @command("CLUSTER|INFO", flags="stale", since="3.0.0", tips="nondeterministic_output")
 def cluster_info(request: Request) -> bytes:
-    """Returns information about the state of a node."""
+    """Shows the cluster's health, size and epoch as this node sees them, in the fields of Redis Cluster."""
     context = request.context
     table = context.coordinator.table
     ring = table.ring if context.cluster.far_members else context.cluster.ring
@@ -85,20 +85,19 @@ def cluster_info(request: Request) -> bytes:
 
 @command("CLUSTER|MYID", flags="stale", since="3.0.0")
 def cluster_myid(request: Request) -> bytes:
-    """Returns the ID of a node."""
+    """Tells the name under which CLUSTER NODES lists the node that answers."""
     return bulk(request.context.me.encode())
 
 
 @command("CLUSTER|MYSHARDID", flags="stale", since="7.2.0")
 def cluster_myshardid(request: Request) -> bytes:
-    """Returns the shard ID of a node. Each node is a shard of its own, because it leads other keys than its \
-    replicas."""
+    """Names this node's shard. Each node is a shard of its own, because it leads other keys than its replicas."""
     return cluster_myid(request)
 
 
 @command("CLUSTER|LINKS", flags="stale", since="7.0.0", tips="nondeterministic_output")
 def cluster_links(request: Request) -> bytes:
-    """Returns a list of all links to other nodes. The time at which a link was opened is not known."""
+    """Shows this node's connections to its peers. The time at which a link was opened is not known."""
     queued = request.context.facts.get("peer_queue_bytes", {})
     links = [
         {
@@ -116,7 +115,7 @@ def cluster_links(request: Request) -> bytes:
 
 @command("CLUSTER|NODES", flags="stale", since="3.0.0", tips="nondeterministic_output")
 def cluster_nodes(request: Request) -> bytes:
-    """Returns the cluster configuration for a node."""
+    """Shows one line of text for each node, with its ID, address, flags and slots."""
     context = request.context
     lines = []
     members = near_members(context)
@@ -135,7 +134,7 @@ def cluster_nodes(request: Request) -> bytes:
 
 @command("CLUSTER|SHARDS", flags="loading stale", since="7.0.0", tips="nondeterministic_output", returns_map=True)
 def cluster_shards(request: Request) -> bytes:
-    """Returns the mapping of cluster slots to shards."""
+    """Describes the ring to cluster clients shard by shard, each with its slot ranges and its node."""
     shards: dict[NodeId, list[dict[str, object]]] = {}
     failed = []
     members = near_members(request.context)
@@ -166,7 +165,7 @@ def cluster_shards(request: Request) -> bytes:
 
 @command("CLUSTER|SLOTS", flags="loading stale", since="3.0.0", tips="nondeterministic_output", returns_map=True)
 def cluster_slots(request: Request) -> bytes:
-    """Returns the mapping of cluster slots to nodes."""
+    """Describes the ring to cluster clients range by range, each with the address to send its keys to."""
     context, resp = request.context, request.resp
     members = near_members(context)
     places = [(node, _host(members[node]), port) for node, port in map_ports(request, members).items()]
@@ -230,5 +229,5 @@ def _join(partitions: Sequence[Nodes]) -> list[tuple[int, int, Nodes]]:
 
 @command("CLUSTER|KEYSLOT key:string", flags="stale", since="3.0.0")
 def cluster_keyslot(request: Request) -> bytes:
-    """Returns the hash slot for a key."""
+    """Computes which of the 16,384 slots a name falls into. Only its {hash tag} counts, if it has one."""
     return integer(key_slot(request.words[2]))

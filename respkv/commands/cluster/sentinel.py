@@ -125,7 +125,7 @@ def sentinel_failover(request: Request) -> Steps:
 
 @command("SENTINEL|MYID", flags=_FLAGS, since="6.2.0")
 def sentinel_myid(request: Request) -> bytes:
-    """Returns the ID of a node."""
+    """Tells the name under which other nodes list this one as a Sentinel."""
     return bulk(request.context.me.encode())
 
 

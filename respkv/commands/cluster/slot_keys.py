@@ -52,7 +52,7 @@ def _count(request: Request, slots: Sequence[int]) -> Generator[Step, Any, Count
 
 @command("CLUSTER|COUNTKEYSINSLOT slot:integer", flags="stale", since="3.0.0", uses_selected=True)
 def cluster_countkeysinslot(request: Request) -> Steps:
-    """Returns the number of keys in a hash slot, whichever nodes hold it."""
+    """Counts by a scan how many keys of the selected database fall into a slot, whichever nodes hold it."""
     slot = parse_integer(request.words[2])
     if not 0 <= slot < SLOT_COUNT:
         raise ClientError("Invalid slot")
@@ -67,7 +67,7 @@ def cluster_countkeysinslot(request: Request) -> Steps:
     uses_selected=True,
 )
 def cluster_getkeysinslot(request: Request) -> Steps:
-    """Returns the key names in a hash slot, whichever nodes hold it."""
+    """Scans the selected database for up to count keys of a slot, whichever nodes hold it."""
     slot, count = map(parse_integer, request.words[2:])
     if not 0 <= slot < SLOT_COUNT or count < 0:
         raise ClientError("Invalid slot or number of keys")

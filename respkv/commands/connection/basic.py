@@ -35,7 +35,7 @@ _OPENING = "noscript loading stale fast no_auth allow_busy"
     for_subscribers=True,
 )
 def ping(request: Request) -> bytes:
-    """Returns the server's liveliness response."""
+    """Replies PONG, or the message if there is one, to show that this node is answering."""
     reply = _pong(request.words)
     if request.connection.is_only_subscriber:
         return bulks([b"pong", request.words[1] if len(request.words) == 2 else b""])
@@ -55,7 +55,7 @@ def ping_led(_: Keyspace, words: list[bytes]) -> bytes:
 
 @keyless_command("ECHO message", flags="loading stale fast", group="connection")
 def echo(_: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the given string."""
+    """Sends its argument back unchanged."""
     return bulk(words[1])
 
 
@@ -73,7 +73,7 @@ def _credentials(words: list[bytes]) -> slice:
     secrets=_credentials,
 )
 def hello(request: Request) -> bytes:
-    """Handshakes with the Redis server."""
+    """Chooses RESP2 or RESP3 and describes the node. It can also log in and name the connection."""
     client, words = request.connection, request.words[1:]
     protocol = _parse_protocol(words.pop(0)) if words else client.resp
     name = client.name
@@ -119,7 +119,7 @@ def _parse_protocol(word: bytes) -> int:
 
 @command("AUTH [username] password", flags=_OPENING, group="connection", secrets=lambda _: slice(1, None))
 def auth(request: Request) -> bytes:
-    """Authenticates the connection."""
+    """Logs in with a password, as the named user or else as default."""
     match request.words[1:]:
         case [password]:
             if not request.context.users.default.needs_password:
@@ -150,14 +150,14 @@ def _authenticate(request: Request, name: bytes, password: bytes) -> None:
 
 @command("QUIT", arity=-1, flags=_OPENING, group="connection", immediate=True, for_subscribers=True)
 def quit_(request: Request) -> bytes:
-    """Closes the connection."""
+    """Has the node reply OK and then hang up."""
     request.connection.begin_closing()
     return OK
 
 
 @command("RESET", flags=_OPENING, group="connection", since="6.2.0", immediate=True, waits=True, for_subscribers=True)
 def reset(request: Request) -> bytes:
-    """Resets the connection."""
+    """Makes this connection like a new one: no transaction, subscription, tracking or login, and RESP2."""
     client = request.connection
     client.end_transaction()
     if client in request.context.monitors:
@@ -188,7 +188,7 @@ def reset(request: Request) -> bytes:
     names_databases=lambda words: words[1:],
 )
 def select(request: Request) -> bytes | Steps:
-    """Changes the selected database."""
+    """Directs the later commands of this connection to the database with this number."""
     context = request.context
     database = context.parse_database(request.words[1], is_internal=request.connection.is_internal)
     if database and not request.mode.has_databases:
@@ -223,5 +223,5 @@ def readonly(request: Request) -> bytes:
 
 @command("ASKING", flags="fast", group="cluster", since="3.0.0", categories="connection")
 def asking(_: Request) -> bytes:
-    """Signals that a cluster client is following an -ASK redirect. No node here sends one."""
+    """Does nothing. Cluster clients send it after -ASK, which no node here replies."""
     return OK

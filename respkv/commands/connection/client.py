@@ -26,13 +26,13 @@ container("CLIENT", group="connection", since="2.4.0")
 
 @command("CLIENT|ID", flags=_FLAGS, since="5.0.0")
 def client_id(request: Request) -> bytes:
-    """Returns the unique client ID of the connection."""
+    """Tells the number by which CLIENT KILL, CLIENT UNBLOCK and REDIRECT refer to this connection."""
     return integer(request.connection.id)
 
 
 @command("CLIENT|INFO", flags=_FLAGS, since="6.2.0", tips="nondeterministic_output")
 def client_info(request: Request) -> bytes:
-    """Returns information about the connection."""
+    """Shows the line that CLIENT LIST has for this connection."""
     return verbatim(describe(request.connection, now=request.context.turn.now) + "\n", request.resp)
 
 
@@ -43,7 +43,7 @@ def client_info(request: Request) -> bytes:
     tips="nondeterministic_output",
 )
 def client_list(request: Request) -> bytes:
-    """Lists open connections."""
+    """Shows one line of fields for each client of this node, or for those of one type or with given IDs."""
     clients: Iterable[Client] = request.context.clients.values()
     match [word.upper() for word in request.words[2:]]:
         case []:
@@ -62,7 +62,7 @@ def client_list(request: Request) -> bytes:
 
 @command("CLIENT|GETNAME", flags=_FLAGS, since="2.6.9")
 def client_getname(request: Request) -> bytes:
-    """Returns the name of the connection."""
+    """Reads the label that CLIENT SETNAME or HELLO gave this connection, or nil without one."""
     return bulk(request.connection.name or None, request.resp)
 
 
@@ -73,7 +73,7 @@ def client_getname(request: Request) -> bytes:
     tips="request_policy:all_nodes response_policy:all_succeeded",
 )
 def client_setname(request: Request) -> bytes:
-    """Sets the connection name."""
+    """Labels this connection for CLIENT LIST and the slow log. An empty name removes the label."""
     check_name(request.words[2])
     request.connection.name = request.words[2]
     return OK
@@ -86,7 +86,7 @@ def client_setname(request: Request) -> bytes:
     tips="request_policy:all_nodes response_policy:all_succeeded",
 )
 def client_setinfo(request: Request) -> bytes:
-    """Sets information specific to the client or connection."""
+    """Records the name or the version of the client's library, for CLIENT LIST to show."""
     client, (option, text) = request.connection, request.words[2:]
     field = parse_choice(option, (b"LIB-NAME", b"LIB-VER"), f"Unrecognized option '{as_text(option)}'")
     check_name(text, what=as_text(option))
@@ -99,7 +99,7 @@ def client_setinfo(request: Request) -> bytes:
 
 @command("CLIENT|REPLY <ON | OFF | SKIP>", flags=_FLAGS, since="3.2.0")
 def client_reply(request: Request) -> bytes | None:
-    """Instructs the server whether to reply to commands."""
+    """Turns the replies on this connection off or on again, or drops only that of the next command."""
     client, mode = request.connection, parse_choice(request.words[2], (b"ON", b"OFF", b"SKIP")).decode().lower()
     if mode != "skip" or client.reply_mode != "off":
         client.set_reply_mode(mode)
@@ -108,7 +108,7 @@ def client_reply(request: Request) -> bytes | None:
 
 @command("CLIENT|UNBLOCK client-id:integer [<TIMEOUT | ERROR>]", flags=_ADMIN, since="5.0.0")
 def client_unblock(request: Request) -> bytes:
-    """Unblocks a client blocked by a blocking command from a different connection."""
+    """Ends the wait of another client of this node, as if it had timed out or with an error."""
     reason = parse_mode(request.words[3:], (b"TIMEOUT", b"ERROR"), "CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
     client = request.context.clients.get(parse_integer(request.words[2]))
     if client is None or client.unblock is None:
@@ -119,7 +119,7 @@ def client_unblock(request: Request) -> bytes:
 
 @command("CLIENT|PAUSE timeout:integer [WRITE | ALL]", flags=_ADMIN, since="3.0.0")
 def client_pause(request: Request) -> bytes:
-    """Suspends commands processing for the clients of this node."""
+    """Holds back all commands of this node's clients, or only their writes, for some milliseconds."""
     mode = parse_mode(request.words[3:], (b"ALL", b"WRITE"), "CLIENT PAUSE mode must be WRITE or ALL")
     pause_s = parse_milliseconds(request.words[2])
     context = request.context
@@ -132,7 +132,7 @@ def client_pause(request: Request) -> bytes:
 
 @command("CLIENT|UNPAUSE", flags=_ADMIN, since="6.2.0")
 def client_unpause(request: Request) -> bytes:
-    """Resumes processing commands from paused clients."""
+    """Ends a CLIENT PAUSE on this node before its time is up."""
     if request.mode.has_data:
         request.context.pause.shorten(request.context.turn.now)
     return OK
@@ -157,7 +157,7 @@ def client_no_touch(request: Request) -> bytes:
 
 @command("CLIENT|KILL <old-format | (filter value) ...>", flags=_ADMIN, since="2.4.0")
 def client_kill(request: Request) -> bytes:
-    """Terminates open connections."""
+    """Disconnects the clients of this node that match an address or all given filters."""
     caller, words = request.connection, request.words[2:]
     is_old_form = len(words) == 1
     wanted: Options = (

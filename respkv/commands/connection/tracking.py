@@ -24,7 +24,7 @@ PREFIXES_MAX = 256
     since="6.0.0",
 )
 def client_tracking(request: Request) -> bytes:
-    """Controls server-assisted client-side caching for the connection."""
+    """Starts or stops the invalidation messages that tell a client when keys in its own cache change."""
     client, old = request.connection, request.connection.tracking
     mode = _parse(request.words[3:], request)
     if parse_choice(request.words[2], (b"ON", b"OFF")) == b"OFF":
@@ -94,7 +94,7 @@ def stop_tracking(request: Request) -> None:
 
 @command("CLIENT|CACHING <YES | NO>", flags=_FLAGS, since="6.0.0")
 def client_caching(request: Request) -> bytes:
-    """Instructs the server whether to track the keys in the next request."""
+    """Includes the next command's keys in OPTIN tracking (YES), or exempts them from OPTOUT tracking (NO)."""
     mode = request.connection.tracking
     if mode is None:
         raise ClientError(
@@ -110,14 +110,14 @@ def client_caching(request: Request) -> bytes:
 
 @command("CLIENT|GETREDIR", flags=_FLAGS, since="6.0.0")
 def client_getredir(request: Request) -> bytes:
-    """Returns the client ID to which the connection's tracking notifications are redirected."""
+    """Tells who gets this connection's invalidations: a client's ID, 0 for itself, or -1 without tracking."""
     mode = request.connection.tracking
     return integer(-1 if mode is None else mode.redirect)
 
 
 @command("CLIENT|TRACKINGINFO", flags=_FLAGS, since="6.2.0")
 def client_trackinginfo(request: Request) -> bytes:
-    """Returns information about server-assisted client-side caching for the connection."""
+    """Shows how CLIENT TRACKING is set up here: its flags, the target of REDIRECT, and the prefixes."""
     mode = request.connection.tracking
     if mode is None:
         flags, redirect, prefixes = ["off"], -1, []

@@ -33,7 +33,7 @@ _NO_ARRAY: Final = "not an array"
     "JSON.ARRAPPEND key path value ...", flags="write denyoom", group="json", access=WRITE, event="json.arrappend"
 )
 def json_arrappend(db: Keyspace, words: list[bytes]) -> bytes:
-    """Appends one or more JSON values to the arrays at a path."""
+    """Extends each array that a path matches with JSON values, and replies with the new lengths."""
     path, values = parse_path(words[2]), [decode(word) for word in words[3:]]
 
     def append(draft: Draft, location: Location, elements: Json) -> bytes:
@@ -54,7 +54,7 @@ def json_arrappend(db: Keyspace, words: list[bytes]) -> bytes:
     event="json.arrinsert",
 )
 def json_arrinsert(db: Keyspace, words: list[bytes]) -> bytes:
-    """Inserts one or more JSON values into the arrays at a path, before an index."""
+    """Puts JSON values before an index of each array that a path matches, and replies with the new lengths."""
     path, index, values = parse_path(words[2]), parse_index(words[3]), [decode(word) for word in words[4:]]
 
     def insert(draft: Draft, location: Location, elements: Json) -> bytes:

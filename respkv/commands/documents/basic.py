@@ -28,7 +28,7 @@ _DELETION: Final = KeyEvents("json.del", omits_del=True)
 
 @write_command("JSON.SET key path value [NX | XX]", flags="write denyoom", group="json", access=WRITE, event="json.set")
 def json_set(db: Keyspace, words: list[bytes]) -> bytes:
-    """Sets or updates the JSON value at a path."""
+    """Writes JSON to a path of a document. A new document has to start at the root."""
     mode = b""
     if len(words) > 4:
         for word in words[4:]:

@@ -72,7 +72,7 @@ def _set_across(request: Request, _: Command) -> Steps:
     needs=formats.DOCUMENTS,
 )
 def json_mset(db: Keyspace, words: list[bytes]) -> bytes:
-    """Sets or updates JSON values in one or more keys."""
+    """Does a JSON.SET for each triple of key, path and value. Across leaders, that is not atomic."""
     for draft in _checked_drafts(db, words):
         draft.commit()
     return OK

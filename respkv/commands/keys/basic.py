@@ -49,7 +49,7 @@ NO_EXPIRY = -1
     splits=True,
 )
 def del_(db: Keyspace, words: list[bytes]) -> bytes:
-    """Deletes one or more keys."""
+    """Makes keys of any type cease to exist, and counts those that did exist. UNLINK is the same as DEL."""
     return integer(sum(map(db.delete, dict.fromkeys(words[1:]))))
 
 
@@ -75,7 +75,7 @@ def exists(db: Keyspace, words: list[bytes]) -> bytes:
 
 @read_command("TYPE key", flags="readonly fast", group="generic", access=EITHER)
 def type_(db: Keyspace, words: list[bytes]) -> bytes:
-    """Determines the type of value stored at a key."""
+    """Names what a key holds, such as string, hash or stream. For a missing key, the reply is none."""
     kind = db.kind(words[1])
     return simple(KINDS.visible[kind].name if kind else "none")
 
@@ -123,7 +123,7 @@ _UNITS: Final[dict[bytes, Unit]] = {
     f"EXPIRE key seconds:integer {_CONDITION}", flags="write fast", group="generic", access=WRITE, event="expire"
 )
 def expire(db: Keyspace, words: list[bytes]) -> bytes:
-    """Sets the expiration time of a key."""
+    """Gives a key a deadline, from now or as a Unix time (AT), in seconds or in milliseconds (P)."""
     key = words[1]
     conditions = check_conditions(words[3:]) if len(words) > 3 else None
     when = moment(words[2], _UNITS.get(words[0]) or _UNITS[words[0].upper()], command=words[0], now_ms=db.now_ms)
@@ -135,7 +135,7 @@ def expire(db: Keyspace, words: list[bytes]) -> bytes:
 
 @write_command("PERSIST key", flags="write fast", group="generic", since="2.2.0", access=WRITE, event="persist")
 def persist(db: Keyspace, words: list[bytes]) -> bytes:
-    """Removes the expiration time of a key."""
+    """Lets a key live without a deadline again. The reply is 1 if it had one."""
     if db.expire_at_ms(words[1]) is None:
         return ZERO
     db.set_expiry(words[1], FOREVER)
@@ -147,7 +147,7 @@ def persist(db: Keyspace, words: list[bytes]) -> bytes:
 @read_command("PTTL key", flags="readonly fast", group="generic", since="2.6.0", tips="nondeterministic_output")
 @read_command("TTL key", flags="readonly fast", group="generic", tips="nondeterministic_output")
 def ttl(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the expiration time of a key, or the time until then."""
+    """Tells a key's remaining life (TTL) or deadline (EXPIRETIME): -1 if it has none, and -2 if it is missing."""
     if not db.exists(words[1]):
         return integer(NO_KEY)
     when = db.expire_at_ms(words[1])

@@ -26,7 +26,7 @@ FREQUENCY_MAX = 255
 
 @key_command("DUMP key", flags="readonly", group="generic", since="2.6.0", instead=IN_PARTS)
 def dump(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns a serialized representation of the value stored at a key."""
+    """Exports a value in the RDB encoding, without its expiry, for RESTORE here or in Redis."""
     code = db.kind(words[1])
     if not code:
         return db.nil
@@ -51,7 +51,7 @@ def dump(db: Keyspace, words: list[bytes]) -> bytes:
     key_flags="OW update",
 )
 def restore(db: Keyspace, words: list[bytes]) -> bytes:
-    """Creates a key from the serialized representation of a value."""
+    """Imports what DUMP has exported, with an expiry unless ttl is 0. An existing key needs REPLACE."""
     key, payload, options = words[1], words[3], _parse_options(words[4:])
     if db.exists(key) and b"REPLACE" not in options:
         raise ClientError("Target key name already exists.", code="BUSYKEY")

@@ -20,7 +20,7 @@ container("OBJECT", group="generic", since="2.2.3")
 
 @key_command("OBJECT|ENCODING key", flags="readonly", since="2.2.3", access=EITHER, tips="nondeterministic_output")
 def encoding(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the internal encoding of a value, as Redis would store it."""
+    """Names the representation that Redis would choose for this value, such as listpack or hashtable."""
     kind = db.kind(words[2])
     if not kind:
         return db.nil
@@ -34,7 +34,7 @@ def encoding(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("OBJECT|REFCOUNT key", flags="readonly", since="2.2.3", access=EITHER, tips="nondeterministic_output")
 def refcount(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the number of references to a value, which is always 1."""
+    """Replies 1 for every key that exists."""
     return ONE if db.exists(words[2]) else db.nil
 
 

@@ -93,7 +93,7 @@ def _with_words(request: Request, words: list[bytes]) -> Request:
     instead=IN_PARTS,
 )
 def copy(db: Keyspace, words: list[bytes]) -> bytes:
-    """Copies the value of a key to a new key."""
+    """Duplicates a key with its expiry, also into another database. An existing target needs REPLACE."""
     source, destination = words[1:3]
     replaces = False
     for option, arguments in options_in(words[3:], _COPY_OPTIONS):
@@ -130,7 +130,7 @@ def _move_across(request: Request, _: Command) -> Steps:
     instead=IN_PARTS,
 )
 def move(_: Keyspace, words: list[bytes]) -> bytes:
-    """Moves a key to another database."""
+    """Transfers a key from the selected database to the given one, unless its name is taken there."""
     # Only scripts call this function.
     _check_same_database(words[1], words[2])
     raise ClientError(_SAME)
@@ -169,7 +169,7 @@ def swapdb(_: Request) -> bytes:
     instead=IN_PARTS,
 )
 def rename(db: Keyspace, words: list[bytes]) -> bytes:
-    """Renames a key and overwrites the destination."""
+    """Gives a value a new name, replacing whatever had that name. Each element is written again."""
     _rename(db, words)
     return OK
 
@@ -184,7 +184,7 @@ def rename(db: Keyspace, words: list[bytes]) -> bytes:
     instead=IN_PARTS,
 )
 def renamenx(db: Keyspace, words: list[bytes]) -> bytes:
-    """Renames a key only when the target key name doesn't exist."""
+    """Gives a value a new name if that is free, and replies 1. If it is taken, the reply is 0."""
     if db.exists(words[1]) and db.exists(words[2]):
         return ZERO
     _rename(db, words)

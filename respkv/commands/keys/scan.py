@@ -42,7 +42,7 @@ FLUSHED_PER_WRITE = 500
     covers_cluster=True,
 )
 def keys(request: Request) -> Steps:
-    """Returns all key names that match a pattern."""
+    """Searches the whole database for names that fit a glob, in one reply. SCAN does that in pages."""
     context, partitions = request.context, partitions_in_scope(request)
     yield from pass_barrier(request, partitions)
     walk = Walk(request, pattern=parse_pattern(request.words[1]))
@@ -84,7 +84,7 @@ def keys(request: Request) -> Steps:
     covers_cluster=True,
 )
 def scan(request: Request) -> Steps:
-    """Iterates over the key names in the database.
+    """Lists the keys of a database page by page. Any node can continue from the cursor, which is 0 at the end.
 
     The cursor is a position: the partition within the database, and the first bits of the hash in it.
     """
@@ -121,7 +121,7 @@ def scan(request: Request) -> Steps:
     covers_cluster=True,
 )
 def dbsize(request: Request) -> Steps:
-    """Returns the number of keys in the database."""
+    """Counts the keys that the selected database has in the cluster, each once however many replicas it has."""
     partitions = partitions_in_scope(request)
     yield from pass_barrier(request, partitions)
     return integer((yield from count_keys(Walk(request), partitions)))
@@ -136,7 +136,7 @@ def dbsize(request: Request) -> Steps:
     covers_cluster=True,
 )
 def randomkey(request: Request) -> Steps:
-    """Returns a random key name from the database."""
+    """Picks one of the selected database's keys by chance. The reply is nil if it has none."""
     walk, rng, partitions = Walk(request), request.context.rng, partitions_in_scope(request)
     yield from pass_barrier(request, partitions)
     if found := (yield from _sample_by_own_sizes(walk, partitions)):
@@ -201,14 +201,14 @@ _flush_command = partial(
 
 @_flush_command("FLUSHALL [ASYNC | SYNC]", uses_all=True)
 def flushall(request: Request) -> Steps:
-    """Removes all keys from all databases."""
+    """Empties every database in the whole cluster. Nodes that are down follow when they return."""
     has_databases = yield from request.context.upgrades.learn(formats.DATABASES)
     return (yield from _flush(request, range(DATABASES if has_databases else 1)))
 
 
 @_flush_command("FLUSHDB [ASYNC | SYNC]", lists_keys=True, in_script=on_leader.flushdb, further_keys=on_leader.all_keys)
 def flushdb(request: Request) -> Steps:
-    """Removes all keys from the current database."""
+    """Empties the selected database in the whole cluster. Nodes that are down follow when they return."""
     return _flush(request, [database_of(request.prefix)])
 
 

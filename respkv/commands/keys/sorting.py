@@ -171,7 +171,7 @@ def _sort(db: Keyspace, words: list[bytes], *, can_store: bool, is_in_script: bo
     instead=_IN_PARTS,
 )
 def sort(db: Keyspace, words: list[bytes]) -> bytes:
-    """Sorts the elements in a list, a set, or a sorted set, optionally storing the result."""
+    """Orders a list, set or sorted set by number, by text or by other keys. STORE keeps the result as a list."""
     return _sort(db, words, can_store=True, is_in_script=False)
 
 
@@ -189,7 +189,7 @@ def sort(db: Keyspace, words: list[bytes]) -> bytes:
     instead=_IN_PARTS,
 )
 def sort_ro(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the sorted elements of a list, a set, or a sorted set."""
+    """Works like SORT without STORE, so it needs no permission to write."""
     return _sort(db, words, can_store=False, is_in_script=False)
 
 

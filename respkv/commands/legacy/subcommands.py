@@ -178,21 +178,20 @@ def module_refused(_: Request) -> bytes:
     tips="nondeterministic_output request_policy:all_nodes response_policy:special",
 )
 def latency_doctor(request: Request) -> bytes:
-    """Returns a human-readable latency analysis report."""
+    """Sums up this node's slow events in a text for the operator."""
     context, lines = request.context, []
     for number, (name, event) in enumerate(context.slow_events.events.items(), start=1):
         mean_ms = sum(sample_ms for _, sample_ms in event.samples) // len(event.samples)
         lines.append(
-            f"{number}. {name}: {len(event.samples)} latency spikes (average {mean_ms}ms). "
-            f"Worst all time event {event.longest_ms}ms."
+            f"{number}. {name}: {len(event.samples)} samples, {mean_ms} ms on average. "
+            f"The longest took {event.longest_ms} ms."
         )
         lines += [f"   {_ADVICE[name]}"] if name in _ADVICE else []
     if not context.settings.latency_monitor_threshold:
         lines.append(
-            "Latency monitoring is disabled in this node. "
-            "CONFIG SET latency-monitor-threshold <milliseconds> enables it."
+            "Recording of slow events is disabled here. CONFIG SET latency-monitor-threshold <milliseconds> starts it."
         )
-    return verbatim("\n".join(lines or ["So far, no latency spike was observed."]) + "\n", request.resp)
+    return verbatim("\n".join(lines or ["Nothing has reached latency-monitor-threshold yet."]) + "\n", request.resp)
 
 
 @command(
@@ -202,7 +201,7 @@ def latency_doctor(request: Request) -> bytes:
     tips="nondeterministic_output request_policy:all_nodes response_policy:special",
 )
 def latency_graph(request: Request) -> bytes:
-    """Returns a latency graph for an event: a column for each sample, with its age below it."""
+    """Draws one kind of slow event as text: a column for each sample, with its age below it."""
     name = as_text(request.words[2])
     event = request.context.slow_events.events.get(name)
     if event is None:

@@ -42,7 +42,7 @@ def _load(db: Keyspace, words: list[bytes]) -> None:
 @script_command("FCALL_RO function numkeys:integer [key ...] [arg ...]", since="7.0.0", load_script=_load)
 @script_command("FCALL function numkeys:integer [key ...] [arg ...]", since="7.0.0", load_script=_load)
 def fcall(db: Keyspace, words: list[bytes]) -> bytes:
-    """Invokes a function."""
+    """Runs Lua code that FUNCTION LOAD has registered, on the leader of its keys. FCALL_RO refuses writes."""
     function = scripts_in(db).function(words[1])
     return run_script(db, function, words, keys_count(words, "Bad number of keys provided"))
 
@@ -92,7 +92,7 @@ def _spread(request: Request, changed: Mapping[str, bytes]) -> Steps:
 
 @command("FUNCTION|LOAD [REPLACE] function-code", flags=_FLAGS, since="7.0.0")
 def function_load(request: Request) -> Steps:
-    """Creates a library."""
+    """Installs Lua source as a library for the whole cluster. A name that is in use needs REPLACE."""
     *options, source = request.words[2:]
     parse_options(options, {b"REPLACE": None}, error=lambda word: ClientError(f"Unknown option given: {as_text(word)}"))
     held = yield from _libraries(request)
@@ -102,7 +102,7 @@ def function_load(request: Request) -> Steps:
 
 @command("FUNCTION|DELETE library-name", flags="noscript write", since="7.0.0")
 def function_delete(request: Request) -> Steps:
-    """Deletes a library and its functions."""
+    """Uninstalls one library from the cluster, so that FCALL no longer finds what it registered."""
     name = request.words[2].decode("utf-8", "replace")
     if name not in libraries_in(request.context.cluster.config) and name not in scripts_of(request).changed_elsewhere:
         raise ClientError("Library not found")
@@ -111,7 +111,7 @@ def function_delete(request: Request) -> Steps:
 
 @command("FUNCTION|FLUSH [ASYNC | SYNC]", flags="noscript write", since="7.0.0")
 def function_flush(request: Request) -> Steps:
-    """Deletes all libraries and functions."""
+    """Uninstalls every library from the cluster. Cached scripts stay."""
     parse_mode(request.words[2:], (b"SYNC", b"ASYNC"), "FUNCTION FLUSH only supports SYNC|ASYNC option")
     names = libraries_in(request.context.cluster.config)
     return (yield from _spread(request, dict.fromkeys(names, b"")))
@@ -119,7 +119,7 @@ def function_flush(request: Request) -> Steps:
 
 @command("FUNCTION|LIST [LIBRARYNAME library-name-pattern] [WITHCODE]", flags="noscript", since="7.0.0")
 def function_list(request: Request) -> Steps:
-    """Returns information about all libraries."""
+    """Shows which libraries are installed and what each registers. WITHCODE adds the source."""
     pattern, has_code = b"*", False
     words = request.words[2:]
     while words:
@@ -173,13 +173,13 @@ def function_stats(request: Request) -> Steps:
 
 @command("FUNCTION|KILL", flags="noscript allow_busy", since="7.0.0")
 def function_kill(request: Request) -> Steps:
-    """Terminates a function during execution."""
+    """Aborts long calls of FCALL, on whichever nodes they are running."""
     return kill_everywhere(request, functions=True)
 
 
 @command("FUNCTION|DUMP", flags="noscript", since="7.0.0")
 def function_dump(request: Request) -> Steps:
-    """Dumps all libraries into a serialized binary payload."""
+    """Exports the source of the installed libraries as one string for FUNCTION RESTORE."""
     return bulk(encoding.sealed((yield from packed_libraries(request))))
 
 
@@ -191,7 +191,7 @@ def packed_libraries(request: Request) -> Steps:
 
 @command("FUNCTION|RESTORE serialized-value [FLUSH | APPEND | REPLACE]", flags=_FLAGS, since="7.0.0")
 def function_restore(request: Request) -> Steps:
-    """Restores all libraries from a payload."""
+    """Installs what FUNCTION DUMP has exported. The policy decides what happens to existing libraries."""
     error = "Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE."
     policy = parse_mode(request.words[3:], (b"APPEND", b"REPLACE", b"FLUSH"), error)
     sources = _sources_in(encoding.opened(request.words[2]))

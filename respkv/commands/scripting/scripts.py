@@ -54,7 +54,7 @@ def run_script(db: Keyspace, script: Script, words: list[bytes], count: int) -> 
 @script_command("EVAL_RO script numkeys:integer [key ...] [arg ...]", since="7.0.0")
 @script_command("EVAL script numkeys:integer [key ...] [arg ...]", since="2.6.0")
 def eval_(db: Keyspace, words: list[bytes]) -> bytes:
-    """Executes a server-side Lua script."""
+    """Runs Lua source on the leader of its keys, with KEYS and ARGV. EVAL_RO refuses writes."""
     count = keys_count(words)
     return run_script(db, scripts_in(db).compile(words[1]), words, count)
 
@@ -68,7 +68,7 @@ def _load(db: Keyspace, words: list[bytes]) -> None:
 @script_command("EVALSHA_RO sha1 numkeys:integer [key ...] [arg ...]", since="7.0.0", load_script=_load)
 @script_command("EVALSHA sha1 numkeys:integer [key ...] [arg ...]", since="2.6.0", load_script=_load)
 def evalsha(db: Keyspace, words: list[bytes]) -> bytes:
-    """Executes a server-side Lua script by SHA1 digest."""
+    """Runs a script that EVAL or SCRIPT LOAD has cached, named by its SHA1. EVALSHA_RO refuses writes."""
     if len(words[1]) != SHA1_DIGITS:
         raise NoScriptError
     count = keys_count(words)
@@ -82,7 +82,7 @@ container("SCRIPT", group="scripting", since="2.6.0")
 
 @command("SCRIPT|LOAD script", flags="noscript stale", since="2.6.0")
 def script_load(request: Request) -> Steps:
-    """Loads a server-side Lua script to the script cache."""
+    """Compiles Lua source and shares it with the other nodes. The reply is the SHA1 for EVALSHA."""
     source = request.words[2]
     scripts_of(request).compile(source)
     yield from scripts_of(request).texts.share([source])
@@ -91,7 +91,7 @@ def script_load(request: Request) -> Steps:
 
 @command("SCRIPT|EXISTS sha1 ...", flags="noscript", since="2.6.0")
 def script_exists(request: Request) -> Steps:
-    """Determines whether server-side Lua scripts exist in the script cache."""
+    """Tells for each SHA1 whether EVALSHA would find its source, on this node or by asking others."""
     wanted, texts = [word.lower() for word in request.words[2:]], scripts_of(request).texts
     yield from texts.fetch(wanted)
     return array([integer(texts.knows(sha1)) for sha1 in wanted])
@@ -99,14 +99,14 @@ def script_exists(request: Request) -> Steps:
 
 @command("SCRIPT|FLUSH [ASYNC | SYNC]", flags="noscript", since="2.6.0")
 def script_flush(request: Request) -> Steps:
-    """Removes all server-side Lua scripts from the script cache."""
+    """Makes the cluster forget its cached scripts, so that EVALSHA fails until they are loaded again."""
     parse_mode(request.words[2:], (b"SYNC", b"ASYNC"), "SCRIPT FLUSH only support SYNC|ASYNC option")
     return scripts_of(request).texts.forget_everywhere()
 
 
 @command("SCRIPT|KILL", flags="noscript allow_busy", since="2.6.0")
 def script_kill(request: Request) -> Steps:
-    """Terminates a server-side Lua script during execution."""
+    """Aborts long scripts, on whichever nodes they are running."""
     return kill_everywhere(request, functions=False)
 
 
@@ -124,7 +124,7 @@ def kill_everywhere(request: Request, *, functions: bool) -> Steps:
 
 @command("SCRIPT|DEBUG <YES | SYNC | NO>", flags="noscript", since="3.2.0")
 def script_debug(request: Request) -> bytes:
-    """Sets the debug mode of server-side Lua scripts."""
+    """Accepts NO and refuses the other modes, because there is no debugger for scripts."""
     if parse_choice(request.words[2], (b"YES", b"SYNC", b"NO"), "Use SCRIPT DEBUG YES/SYNC/NO") != b"NO":
         raise ClientError("there is no debugger for scripts")
     return OK

@@ -33,14 +33,14 @@ container("MODULE", since="4.0.0")
 
 @keyless_command("TIME", flags="loading stale fast", group="server", since="2.6.0", tips="nondeterministic_output")
 def time(db: Keyspace, _: list[bytes]) -> bytes:
-    """Returns the server time."""
+    """Reads this node's clock, as Unix seconds and microseconds. The resolution is a millisecond."""
     seconds, milliseconds = divmod(db.now_ms, 1000)
     return bulks([b"%d" % seconds, b"%d" % (milliseconds * 1000)])
 
 
 @command("ROLE", flags="noscript loading stale fast", group="server", since="2.8.12", categories="dangerous admin")
 def role(request: Request) -> bytes:
-    """Returns the replication role. Every node is a master, except on its sentinel-port."""
+    """Replies as a master would, because every node takes writes. On a sentinel-port, it replies as a Sentinel."""
     if not request.mode.has_data:
         return array(
             [bulk(b"sentinel"), bulks([name.encode() for name in databases_by_name(request.context.settings)])]
@@ -162,7 +162,7 @@ def module_list(request: Request) -> bytes:
 
 @command("MONITOR", flags="admin noscript loading stale", group="server")
 def monitor(request: Request) -> bytes:
-    """Listens for all requests received by this node in real-time."""
+    """Turns this connection into a live feed of the commands that this node's clients send."""
     if not request.may_wait:
         raise ClientError("MONITOR isn't allowed for DENY BLOCKING client")
     monitors = request.context.monitors

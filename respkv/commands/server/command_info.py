@@ -30,7 +30,7 @@ _FLAGS_OF_ACCESS = {READ: ["RO", "access"], WRITE: ["RW", "update"], BOTH: ["RW"
     in_script=ask_node,
 )
 def command_(request: Request) -> bytes:
-    """Returns detailed information about all commands."""
+    """Lists the whole command table, with the arity, flags, key positions and ACL categories of each entry."""
     reply: bytes = request.context.cached(
         f"commands {request.resp} {request.mode.divides_keys}",
         None,
@@ -41,7 +41,7 @@ def command_(request: Request) -> bytes:
 
 @command("COMMAND|COUNT", flags=_FLAGS, since="2.8.13", categories="connection")
 def command_count(request: Request) -> bytes:
-    """Returns a count of commands."""
+    """Tells how many entries the command table has, without subcommands."""
     return integer(len(request.context.renames.listed()))
 
 
@@ -53,7 +53,7 @@ def command_count(request: Request) -> bytes:
     tips="nondeterministic_output_order",
 )
 def command_list(request: Request) -> bytes:
-    """Returns a list of command names."""
+    """Names the commands and subcommands, or those of one module, ACL category or glob."""
     words = request.words[2:]
     if not words:
         reply: bytes = request.context.cached("command names", None, lambda: _names(_with_subcommands(request)))
@@ -87,7 +87,7 @@ def _names(entries: list[Command]) -> bytes:
     tips="nondeterministic_output_order",
 )
 def command_info(request: Request) -> bytes:
-    """Returns information about one, multiple or all commands."""
+    """Shows arity, flags, key positions and ACL categories for the named commands, or else for all."""
     if len(request.words) == 2:
         return command_(request)
 
@@ -107,7 +107,7 @@ def command_info(request: Request) -> bytes:
     tips="nondeterministic_output_order",
 )
 def command_docs(request: Request) -> bytes:
-    """Returns documentary information about one, multiple or all commands."""
+    """Shows summary, group, first version and arguments for the named commands, or else for all."""
     renames = request.context.renames
     found = [renames.find_shown(word) for word in request.words[2:]] or list(renames.listed())
     entries = {entry.shown_name: entry for entry in found if entry is not None}
@@ -126,13 +126,13 @@ def command_docs(request: Request) -> bytes:
 
 @command("COMMAND|GETKEYS command [arg ...]", flags=_FLAGS, since="2.8.13", categories="connection")
 def command_getkeys(request: Request) -> bytes:
-    """Extracts the key names from an arbitrary command."""
+    """Tells which words of a command line are keys, without running it."""
     return bulks(_keys_in(request)[1])
 
 
 @command("COMMAND|GETKEYSANDFLAGS command [arg ...]", flags=_FLAGS, since="7.0.0", categories="connection")
 def command_getkeysandflags(request: Request) -> bytes:
-    """Extracts the key names and access flags for an arbitrary command."""
+    """Tells which words of a command line are keys, and whether it would read or write each."""
     entry, keys = _keys_in(request)
     found = [entry.key_flags_of(request.words[2:]).split()] if entry.key_flags_of else _key_flags(entry)
     encoded = [status_set(each, request.resp).reply for each in found]

@@ -18,9 +18,9 @@ from respkv.resp.writer import OK, array, simple
 from respkv.transport.steps import Pause, Steps
 
 HELP: Final = (
-    "DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "DEBUG takes one of these subcommands:",
     "OBJECT <key>",
-    "    Show low level info about a key and its value.",
+    "    Tell a key's encoding, the length of its dump, and its idle time.",
     "SLEEP <seconds>",
     "    Let all clients of this node wait for <seconds>. Other nodes go on.",
     "IGNORE <node> <seconds>",
@@ -33,7 +33,7 @@ HELP: Final = (
 
 @command("DEBUG subcommand [arg ...]", flags="admin noscript loading stale", group="server", uses_selected=True)
 def debug(request: Request) -> Steps:
-    """A container for debugging commands."""
+    """Offers aids for testing clients and applications, if enable-debug-command allows it. See DEBUG HELP."""
     words = request.words[1:]
     if not request.connection.is_allowed(request.context.settings.enable_debug_command):
         raise ClientError(

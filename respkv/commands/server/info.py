@@ -49,7 +49,7 @@ ALL_WORDS = frozenset((b"all", b"everything"))
     in_script=ask_node,
 )
 def info(request: Request) -> bytes | Steps:
-    """Returns information and statistics about the server."""
+    """Reports this node's state and counters as lines of name:value, in the default or the named sections."""
     words = {word.lower() for word in request.words[1:]} or {b"default"}
     if request.mode.kind == STANDALONE and b"keyspace" in words:
         return _count_and_reply(request, words)

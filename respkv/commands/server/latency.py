@@ -37,7 +37,7 @@ def histograms(context: Context) -> Iterator[tuple[Command, LatencyHistogram]]:
     tips="nondeterministic_output request_policy:all_nodes response_policy:special",
 )
 def latency_latest(request: Request) -> bytes:
-    """Returns the latest latency samples for all events."""
+    """Shows for each kind of slow event on this node when it last happened, how long it took, and its maximum."""
     events = request.context.slow_events.events
     return encode([[name, *event.samples[-1], event.longest_ms] for name, event in events.items()], request.resp)
 
@@ -49,7 +49,7 @@ def latency_latest(request: Request) -> bytes:
     tips="nondeterministic_output request_policy:all_nodes response_policy:special",
 )
 def latency_history(request: Request) -> bytes:
-    """Returns timestamp-latency samples for an event."""
+    """Shows when one kind of slow event happened on this node, and how many milliseconds it took each time."""
     event = request.context.slow_events.events.get(as_text(request.words[2]))
     return encode([list(sample) for sample in event.samples] if event else [], request.resp)
 
@@ -58,7 +58,7 @@ def latency_history(request: Request) -> bytes:
     "LATENCY|RESET [event ...]", flags=_LATENCY, since="2.8.13", tips="request_policy:all_nodes response_policy:agg_sum"
 )
 def latency_reset(request: Request) -> bytes:
-    """Resets the latency data for one or more events."""
+    """Forgets the named kinds of slow events on this node, or all, and counts those that had samples."""
     events = request.context.slow_events.events
     names = [as_text(word) for word in request.words[2:]] or list(events)
     return integer(sum(events.pop(name, None) is not None for name in names))
@@ -71,7 +71,7 @@ def latency_reset(request: Request) -> bytes:
     tips="nondeterministic_output request_policy:all_nodes response_policy:special",
 )
 def latency_histogram(request: Request) -> bytes:
-    """Returns the cumulative distribution of latencies of a subset or all commands."""
+    """Shows for each command how many calls took up to 1, 2, 4, ... microseconds on this node."""
     names = {entry.name for word in request.words[2:] if (entry := find_shown(word)) is not None}
     found = {
         entry.shown_name: {"calls": histogram.count, "histogram_usec": dict(histogram.powers_of_two())}
@@ -97,7 +97,7 @@ def _visible_databases(request: Request) -> set[int]:
     tips="nondeterministic_output request_policy:all_nodes",
 )
 def slowlog_get(request: Request) -> bytes:
-    """Returns the slow log's entries.
+    """Shows the most recent slow commands of this node: 10 by default, and all with a count of -1.
 
     Each has an id, a timestamp, the microseconds, the arguments, and the address and name of the client.
     """
@@ -118,14 +118,14 @@ def slowlog_get(request: Request) -> bytes:
     tips="nondeterministic_output request_policy:all_nodes response_policy:agg_sum",
 )
 def slowlog_len(request: Request) -> bytes:
-    """Returns the number of entries in the slow log."""
+    """Counts the slow commands that this node remembers and that the user may see."""
     visible = _visible_databases(request)
     return integer(sum(database in visible for database, _ in request.context.slowlog))
 
 
 @command("SLOWLOG|RESET", flags=_SLOWLOG, since="2.2.12", tips="request_policy:all_nodes response_policy:all_succeeded")
 def slowlog_reset(request: Request) -> bytes:
-    """Clears all entries from the slow log."""
+    """Makes this node forget the slow commands that the user may see."""
     log, visible = request.context.slowlog, _visible_databases(request)
     kept = [(database, entry) for database, entry in log if database not in visible]
     log.clear()

@@ -29,7 +29,7 @@ container("MEMORY", since="4.0.0")
 
 @key_command("MEMORY|USAGE key [SAMPLES count:integer]", flags="readonly", since="4.0.0", access=EITHER)
 def memory_usage(db: Keyspace, words: list[bytes]) -> bytes:
-    """Estimates the memory usage of a key."""
+    """Tells roughly how many bytes one copy of a key takes, with its name and overhead."""
     for _, (count,) in options_in(words[3:], {b"SAMPLES": 1}):
         if parse_integer(count) < 0:
             raise SyntaxProblemError
@@ -40,7 +40,7 @@ def memory_usage(db: Keyspace, words: list[bytes]) -> bytes:
     "MEMORY|STATS", since="4.0.0", tips="nondeterministic_output request_policy:all_shards response_policy:special"
 )
 def memory_stats(request: Request) -> bytes:
-    """Returns details about memory usage."""
+    """Breaks this node's memory down into data, clients and overhead, as a map."""
     fields, keys_count = memory_fields(request.context), request.context.store.keys_count()
     used, peak, dataset = fields["used_memory"], fields["used_memory_peak"], fields["used_memory_dataset"]
     stats = {
@@ -88,19 +88,19 @@ def _databases(context: Context) -> dict[str, dict[str, int]]:
     tips="nondeterministic_output request_policy:all_shards response_policy:special",
 )
 def memory_malloc_stats(request: Request) -> bytes:
-    """Returns the allocator statistics, of which there are none here."""
-    return verbatim("Stats not supported for the current allocator", request.resp)
+    """Replies with a note that the allocator has no figures to show."""
+    return verbatim("Figures of the allocator are not supported. See INFO memory.", request.resp)
 
 
 @command(
     "MEMORY|DOCTOR", since="4.0.0", tips="nondeterministic_output request_policy:all_shards response_policy:special"
 )
 def memory_doctor(request: Request) -> bytes:
-    """Outputs a memory problems report."""
+    """Makes no diagnosis, and refers to INFO memory and MEMORY STATS."""
     return verbatim("There is no diagnosis here. See INFO memory and MEMORY STATS.", request.resp)
 
 
 @command("MEMORY|PURGE", since="4.0.0", tips="request_policy:all_shards response_policy:all_succeeded")
 def memory_purge(_: Request) -> bytes:
-    """Asks the allocator to release memory, which it does by itself here."""
+    """Does nothing, because the allocator gives memory back by itself."""
     return OK

@@ -1,4 +1,4 @@
-"""SAVE, BGSAVE and LASTSAVE, and SHUTDOWN, which can save first. `engine.snapshots` has their state."""
+"""SAVE, BGSAVE, BGREWRITEAOF and LASTSAVE, and SHUTDOWN, which can save first. `engine.snapshots` has their state."""
 
 from __future__ import annotations
 
@@ -41,11 +41,17 @@ def bgsave(request: Request) -> bytes:
     return simple("Background saving started" if request.may_wait else "Background saving scheduled")
 
 
+@command("BGREWRITEAOF", flags="admin noscript no_async_loading", group="server")
+def bgrewriteaof(request: Request) -> bytes:
+    """Does nothing, because a node trims its log by itself. It replies as Redis does, for programs that send it."""
+    return simple(f"Background append only file rewriting {'started' if request.may_wait else 'scheduled'}")
+
+
 @command(
     "LASTSAVE", flags="loading stale fast", group="server", categories="dangerous admin", tips="nondeterministic_output"
 )
 def lastsave(request: Request) -> bytes:
-    """Returns the Unix timestamp of the last successful SAVE or BGSAVE on this node, or else of its start."""
+    """Tells in Unix seconds when this node last completed a SAVE or BGSAVE, or else when it started."""
     return integer(request.context.snapshots.saved_at_s)
 
 
@@ -68,7 +74,7 @@ def shutdown(request: Request) -> Steps | None:
         raise ClientError(text) if len(words) == 1 else SyntaxProblemError
     if b"SAVE" in words:
         _check_all_databases(request)
-    request.context.turn.events.append(("notice", "User requested shutdown..."))
+    request.context.turn.events.append(("notice", "Stopping, because a client sent SHUTDOWN"))
     if b"SAVE" in words:
         return _save_and_shut_down(request, is_hurried=b"NOW" in words)
     request.context.shut_down(request.connection, b"NOW" in words)

@@ -179,7 +179,7 @@ def _drained(scores: Scores) -> Iterator[tuple[bytes, bytes]]:
     instead=_IN_PARTS,
 )
 def zunion(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the union, the intersection or the difference of sorted sets."""
+    """Lists the members that are in any sorted set (ZUNION), in all (ZINTER), or only in the first (ZDIFF)."""
     sources = _Sources(db, words)
     scores = _COMBINE[sources.operation](sources)
     names = _ranked(scores)
@@ -217,7 +217,7 @@ def zunion(db: Keyspace, words: list[bytes]) -> bytes:
     instead=_IN_PARTS,
 )
 def zunionstore(db: Keyspace, words: list[bytes]) -> bytes:
-    """Stores the union, the intersection or the difference of sorted sets in a key."""
+    """Replaces the destination with the result of ZUNION, ZINTER or ZDIFF, and replies with its size."""
     sources = _Sources(db, words)
     scores = _COMBINE[sources.operation](sources)
     count = len(scores)
@@ -236,6 +236,6 @@ def zunionstore(db: Keyspace, words: list[bytes]) -> bytes:
     instead=_IN_PARTS,
 )
 def zintercard(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the number of members of the intersect of multiple sorted sets."""
+    """Counts the members that all the given sorted sets have in common, and stops at LIMIT."""
     sources = _Sources(db, words)
     return integer(len(common_names([part.cells for part in sources.parts], sources.limit)))

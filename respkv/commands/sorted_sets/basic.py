@@ -82,7 +82,7 @@ def _zadd_event(words: list[bytes]) -> str:
     event=KeyEvents(_zadd_event, state=named_scores),
 )
 def zadd(db: Keyspace, words: list[bytes]) -> bytes:
-    """Adds one or more members to a sorted set, or updates their scores. Creates the key if it doesn't exist."""
+    """Writes pairs of score and member. Options limit it to new or existing members, or to one direction."""
     if len(words) == 4:
         try:
             score = parse_double(words[2])
@@ -140,7 +140,7 @@ def _may_change(options: frozenset[bytes], *, before: float | None, score: float
     event=KeyEvents("zincr", state=named_scores),
 )
 def zincrby(db: Keyspace, words: list[bytes]) -> bytes:
-    """Increments the score of a member in a sorted set."""
+    """Adds an amount to a member's score, which is 0 for a new member, and replies with the sum."""
     if words[2].upper() in _OPTIONS:
         raise SyntaxProblemError
     return _increase(db, words[1], words[3], parse_double(words[2]), frozenset())
@@ -169,7 +169,7 @@ def _increase(db: Keyspace, key: bytes, name: bytes, amount: float, options: fro
     key_flags="RW delete",
 )
 def zrem(db: Keyspace, words: list[bytes]) -> bytes:
-    """Removes one or more members from a sorted set. Deletes the sorted set if all members were removed."""
+    """Takes the named members out of a sorted set, and counts those that were in it."""
     return remove_named(db, words, SORTED_SET_KIND)
 
 
@@ -178,14 +178,14 @@ def zrem(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("ZSCORE key member", flags="readonly fast", group="sorted-set", since="1.2.0")
 def zscore(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the score of a member in a sorted set."""
+    """Looks up one member's score. The reply is nil if the sorted set lacks that member."""
     score = elements_of(db, words[1], SORTED_SET_KIND).score(words[2])
     return db.nil if score is None else double(score, db.resp)
 
 
 @key_command("ZMSCORE key member ...", flags="readonly fast", group="sorted-set", since="6.2.0")
 def zmscore(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the score of one or more members in a sorted set."""
+    """Looks up a score for each named member, with nil for those that the sorted set lacks."""
     members = elements_of(db, words[1], SORTED_SET_KIND)
     scores = [members.score(name) for name in words[2:]]
     return array([db.nil if score is None else double(score, db.resp) for score in scores])
@@ -193,14 +193,14 @@ def zmscore(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("ZCARD key", flags="readonly fast", group="sorted-set", since="1.2.0", access=EITHER)
 def zcard(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the number of members in a sorted set."""
+    """Tells the size of a sorted set, which is 0 for a missing key."""
     return integer(len(elements_of(db, words[1], SORTED_SET_KIND).cells))
 
 
 @key_command("ZREVRANK key member [WITHSCORE]", flags="readonly fast", group="sorted-set", since="2.0.0")
 @key_command("ZRANK key member [WITHSCORE]", flags="readonly fast", group="sorted-set", since="2.0.0")
 def zrank(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the index of a member in a sorted set, from the beginning or from the end."""
+    """Tells how many members come before this one: from the lowest score, or with ZREVRANK from the highest."""
     if len(words) > 4:
         raise ArgumentCountError(words[0])
     parse_mode(words[3:], (b"WITHSCORE",))
@@ -237,8 +237,7 @@ def zrank(db: Keyspace, words: list[bytes]) -> bytes:
     instead="ZPOPMIN with a smaller count",
 )
 def zpopmin(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the highest- or lowest-scoring members from a sorted set after removing them. \
-    Deletes the sorted set if it is empty then."""
+    """Takes members out at the low (ZPOPMIN) or high (ZPOPMAX) end, and replies with them and their scores."""
     if len(words) > 3:
         raise SyntaxProblemError
     count = parse_at_least(0, words[2]) if len(words) == 3 else 1
@@ -276,7 +275,7 @@ def zpopmin(db: Keyspace, words: list[bytes]) -> bytes:
     key_flags="RW access delete",
 )
 def bzpopmin(db: Keyspace, words: list[bytes]) -> bytes:
-    """Removes and returns the first or the last member of one of several sorted sets. Blocks until there is one."""
+    """Takes one member from the low (MIN) or high (MAX) end of the first nonempty sorted set, or waits for one."""
     parse_timeout(words[-1])
     for key in words[1:-1]:
         members = db.write_existing(key, SORTED_SET_KIND)
@@ -313,7 +312,7 @@ def _pop_event(words: list[bytes]) -> str:
     instead="ZMPOP with a smaller count",
 )
 def zmpop(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the highest- or lowest-scoring members from one of several sorted sets after removing them."""
+    """Takes up to COUNT members from one end of the first nonempty sorted set. BZMPOP waits if all are empty."""
     names, is_last, count = parse_pop(words, b"MIN", b"MAX")
     for key in names:
         members = db.read(key, SORTED_SET_KIND)
@@ -337,7 +336,7 @@ def zmpop(db: Keyspace, words: list[bytes]) -> bytes:
     instead="ZRANDMEMBER with a smaller count",
 )
 def zrandmember(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns one or more random members from a sorted set."""
+    """Samples a sorted set without changing it. With a negative count, a member can come several times."""
     if len(words) == 2:
         return random_name(db, words[1], SORTED_SET_KIND)
     members, names = random_names(db, words, SORTED_SET_KIND, option=b"WITHSCORES")
@@ -346,7 +345,7 @@ def zrandmember(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command(f"ZSCAN key cursor:integer {SCAN_OPTIONS} [NOSCORES]", flags="readonly", group="sorted-set", since="2.8.0")
 def zscan(db: Keyspace, words: list[bytes]) -> bytes:
-    """Iterates over members and scores of a sorted set."""
+    """Reads a sorted set page by page, as pairs of member and score. The cursor is 0 after the last page."""
     members, cursor, names, wants_names = scan_names(db, words, SORTED_SET_KIND)
     # Redis returns a small sorted set in the order of its scores.
     page = sorted(_with_scores(members, names))

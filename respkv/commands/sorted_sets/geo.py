@@ -62,7 +62,7 @@ def encode_place(place: Place, resp: int) -> bytes:
     event=KeyEvents("zadd", state=named_scores),
 )
 def geoadd(db: Keyspace, words: list[bytes]) -> bytes:
-    """Adds one or more members to a geospatial index. The key is created if it doesn't exist."""
+    """Stores named positions in a sorted set, with each longitude and latitude encoded as the score."""
     options = leading_flags(words[2:], _OPTIONS)
     start = 2 + len(options)
     if (len(words) - start) % 3 or (b"NX" in options and b"XX" in options):
@@ -76,7 +76,7 @@ def geoadd(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("GEOPOS key [member ...]", flags="readonly", group="geo", since="3.2.0")
 def geopos(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the longitude and latitude of members from a geospatial index."""
+    """Decodes the stored position of each named member, or gives nil for an unknown one."""
     members = elements_of(db, words[1], SORTED_SET_KIND)
     places = [place_of(members, name) for name in words[2:]]
     return array([null_array(db.resp) if place is None else encode_place(place, db.resp) for place in places])
@@ -84,7 +84,7 @@ def geopos(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("GEOHASH key [member ...]", flags="readonly", group="geo", since="3.2.0")
 def geohash_(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns members from a geospatial index as geohash strings."""
+    """Spells the position of each named member in the 11 characters of a standard geohash."""
     members = elements_of(db, words[1], SORTED_SET_KIND)
     places = [place_of(members, name) for name in words[2:]]
     return array([db.nil if place is None else bulk(geohash(place).encode()) for place in places])
@@ -92,7 +92,7 @@ def geohash_(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("GEODIST key member1 member2 [M | KM | FT | MI]", flags="readonly", group="geo", since="3.2.0")
 def geodist(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the distance between two members of a geospatial index."""
+    """Measures how far apart two stored positions are along the Earth's surface, in meters by default."""
     if len(words) > 5:
         raise SyntaxProblemError
     unit_m = parse_unit(words[4]) if len(words) == 5 else 1.0

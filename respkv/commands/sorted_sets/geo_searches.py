@@ -246,7 +246,7 @@ def _encode(member: Found, search: _Search, resp: int) -> bytes:
     f"GEOSEARCH key {_CENTER} {_AREA} {_NEAREST} {_WITH}", flags="readonly", group="geo", since="6.2.0", instead=_NEARER
 )
 def geosearch(db: Keyspace, words: list[bytes]) -> bytes:
-    """Queries a geospatial index for members inside an area of a box or a circle."""
+    """Finds the stored positions in a circle or a rectangle around a point or a member."""
     search = _Search(elements_of(db, words[1], SORTED_SET_KIND))
     search.set_options(words[2:], _SEARCH_OPTIONS)
     search.check(words[0], storing="")
@@ -264,7 +264,7 @@ def geosearch(db: Keyspace, words: list[bytes]) -> bytes:
     instead=f"{_NEARER}, and GEOADD",
 )
 def geosearchstore(db: Keyspace, words: list[bytes]) -> bytes:
-    """Queries a geospatial index for members inside an area of a box or a circle, and stores the result."""
+    """Does a GEOSEARCH and writes the matches to a sorted set, scored by position or by distance."""
     search = _Search(elements_of(db, words[2], SORTED_SET_KIND))
     search.destination = words[1]
     search.set_options(words[3:], _SEARCH_OPTIONS | {b"STOREDIST": 0})
@@ -311,7 +311,7 @@ _storing = partial(
     instead=_NEARER,
 )
 def georadius(db: Keyspace, words: list[bytes]) -> bytes:
-    """Queries a geospatial index for members within a distance from a coordinate or a member."""
+    """Finds the stored positions in a circle around a point or a member. STORE writes them to a key."""
     members, name = elements_of(db, words[1], SORTED_SET_KIND), words[0].upper()
     search = _Search(members)
     has_member = b"BYMEMBER" in name
@@ -336,5 +336,5 @@ def georadius(db: Keyspace, words: list[bytes]) -> bytes:
     instead=_NEARER,
 )
 def georadius_ro(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns members from a geospatial index that are within a distance from a coordinate or a member."""
+    """Finds the stored positions in a circle around a point or a member, and never writes."""
     return georadius(db, words)

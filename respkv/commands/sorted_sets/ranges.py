@@ -228,7 +228,7 @@ def _rank_of(members: SortedSet, bound: Bound) -> int:
     instead="ZRANGE with a shorter range or a smaller LIMIT, or ZSCAN",
 )
 def zrange(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the members of a sorted set within a range of indexes, scores or names."""
+    """Reads a sorted set between two ranks, scores or names, in ascending order or reversed (REV)."""
     asked = Range(words[0], words[2:])
     found = asked.of(db, words, elements_of(db, words[1], SORTED_SET_KIND))
     return scored(found, db.resp) if asked.is_scored else bulks([name for _, name in found])
@@ -245,14 +245,14 @@ def zrange(db: Keyspace, words: list[bytes]) -> bytes:
     instead="ZRANGE with short ranges, and ZADD",
 )
 def zrangestore(db: Keyspace, words: list[bytes]) -> bytes:
-    """Stores a range of members from a sorted set in a key."""
+    """Replaces the destination with what ZRANGE would read, scores included, and replies with its size."""
     return store(db, words[1], Range(words[0], words[3:]).of(db, words, elements_of(db, words[2], SORTED_SET_KIND)))
 
 
 @key_command("ZLEXCOUNT key min max", flags="readonly fast", group="sorted-set", since="2.8.9")
 @key_command("ZCOUNT key min:double max:double", flags="readonly fast", group="sorted-set", since="2.0.0")
 def zcount(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the number of members in a sorted set within a range of scores or names."""
+    """Tells how much of a sorted set lies between two scores (ZCOUNT) or two names (ZLEXCOUNT)."""
     start, end = Range(words[0], words[2:]).span(elements_of(db, words[1], SORTED_SET_KIND))
     return integer(max(end - start, 0))
 
@@ -291,8 +291,7 @@ def zcount(db: Keyspace, words: list[bytes]) -> bytes:
     has_slices=True,
 )
 def zremrange(db: Keyspace, words: list[bytes]) -> bytes:
-    """Removes members in a sorted set within a range of indexes, scores or names. \
-    Deletes the sorted set if all members were removed."""
+    """Drops what lies between two ranks, scores or names. A large removal may run in slices, not atomically."""
     asked = Range(words[0], words[2:])
     members = elements_of(db, words[1], SORTED_SET_KIND)
     start, end = asked.ranks(members)

@@ -274,7 +274,7 @@ def _trim(db: Keyspace, key: bytes, entries: Stream, trim: Trim, *, leaves_littl
     instead="XADD with MAXLEN ~ or MINID ~, which trims in steps",
 )
 def xadd(db: Keyspace, words: list[bytes]) -> bytes:
-    """Appends a new message to a stream. Creates the key if it doesn't exist."""
+    """Writes an entry with a given or generated ID at the end of a stream, which it can trim in the same step."""
     trim, place = _parse_trim(words, is_add=True)
     chosen = words[place] if place < len(words) else b"*"
     entry_id = milliseconds = None
@@ -330,7 +330,7 @@ def _next_id(db: Keyspace, key: bytes, last_id: bytes, milliseconds: int | None)
     instead="XTRIM with ~, and repeat it",
 )
 def xtrim(db: Keyspace, words: list[bytes]) -> bytes:
-    """Deletes messages from the beginning of a stream."""
+    """Drops a stream's oldest entries, down to a length (MAXLEN) or up to an ID (MINID), and counts them."""
     trim, place = _parse_trim(words, is_add=False)
     if place < len(words):
         raise SyntaxProblemError
@@ -355,7 +355,7 @@ def xtrim(db: Keyspace, words: list[bytes]) -> bytes:
     instead=FEWER_IDS,
 )
 def xdel(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the number of messages after removing them from a stream."""
+    """Takes the entries with these IDs out of a stream, and counts those that it had."""
     entries = db.read(words[1], STREAM_KIND)
     if entries is None:
         return ZERO
@@ -376,7 +376,7 @@ def xdel(db: Keyspace, words: list[bytes]) -> bytes:
     event="xsetid",
 )
 def xsetid(db: Keyspace, words: list[bytes]) -> bytes:
-    """An internal command for replicating stream values."""
+    """Overrides the last ID of a stream, and optionally its count of additions and its highest deleted ID."""
     last_id, added_count, deleted_id = parse_id(words[2]), None, NO_ID
     for name, (argument,) in options_in(words[3:], {b"ENTRIESADDED": 1, b"MAXDELETEDID": 1}):
         if name == b"ENTRIESADDED":
@@ -407,7 +407,7 @@ def xsetid(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("XLEN key", flags="readonly fast", group="stream", since="5.0.0", access=EITHER)
 def xlen(db: Keyspace, words: list[bytes]) -> bytes:
-    """Return the number of messages in a stream."""
+    """Tells how many entries a stream holds now, which is 0 for a missing key."""
     entries = db.read(words[1], STREAM_KIND)
     return ZERO if entries is None else integer(entries.length())
 
@@ -427,7 +427,7 @@ def xlen(db: Keyspace, words: list[bytes]) -> bytes:
     instead="XRANGE with a smaller COUNT",
 )
 def xrange(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the messages from a stream within a range of IDs, from its beginning or from its end."""
+    """Reads the entries between two IDs: the oldest first, or with XREVRANGE the newest first."""
     left = words[0].upper() == b"XRANGE"
     start, end = words[2:4] if left else words[3:1:-1]
     first, last = parse_range_id(start), parse_range_id(end, is_end=True)

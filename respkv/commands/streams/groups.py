@@ -78,7 +78,7 @@ def group_of(entries: Stream, words: list[bytes]) -> Group:
     key_flags="RW insert",
 )
 def create(db: Keyspace, words: list[bytes]) -> bytes:
-    """Creates a consumer group."""
+    """Sets up a group that will read a stream after the given ID. $ stands for the current end."""
     options = parse_options(
         words[5:], {b"ENTRIESREAD": _parse_read_count, b"MKSTREAM": None}, error=lambda _: wrong_subcommand(words)
     )
@@ -103,7 +103,7 @@ def create(db: Keyspace, words: list[bytes]) -> bytes:
     event="xgroup-setid",
 )
 def setid(db: Keyspace, words: list[bytes]) -> bytes:
-    """Sets the last-delivered ID of a consumer group."""
+    """Rewinds or advances a group, so that XREADGROUP continues after the given ID."""
     options = parse_options(words[5:], {b"ENTRIESREAD": _parse_read_count}, error=lambda _: wrong_subcommand(words))
     entries = existing_stream(db, words[2], _NO_KEY)
     group_of(entries, words)
@@ -128,7 +128,7 @@ def setid(db: Keyspace, words: list[bytes]) -> bytes:
     instead=ACKNOWLEDGING,
 )
 def destroy(db: Keyspace, words: list[bytes]) -> bytes:
-    """Destroys a consumer group."""
+    """Drops a group with its consumers and its record of pending entries. The stream keeps its entries."""
     group = Group(existing_stream(db, words[2], _NO_KEY), words[3])
     if not group.exists():
         return ZERO
@@ -146,7 +146,7 @@ def destroy(db: Keyspace, words: list[bytes]) -> bytes:
     key_flags="RW insert",
 )
 def createconsumer(db: Keyspace, words: list[bytes]) -> bytes:
-    """Creates a consumer in a consumer group."""
+    """Registers a name in a group ahead of its first read. The reply is 0 if the group knows it already."""
     if group_of(existing_stream(db, words[2], _NO_KEY), words).consumer(words[4]) is not None:
         return ZERO
     Group(db.write(words[2], STREAM_KIND), words[3]).put_consumer(Consumer(words[4], db.now_ms, UNKNOWN))
@@ -163,7 +163,7 @@ def createconsumer(db: Keyspace, words: list[bytes]) -> bytes:
     instead=ACKNOWLEDGING,
 )
 def delconsumer(db: Keyspace, words: list[bytes]) -> bytes:
-    """Deletes a consumer from a consumer group."""
+    """Drops a consumer, and counts the entries that were pending for it. They are not delivered again."""
     group = group_of(existing_stream(db, words[2], _NO_KEY), words)
     if group.consumer(words[4]) is None:
         return ZERO
@@ -184,7 +184,7 @@ def delconsumer(db: Keyspace, words: list[bytes]) -> bytes:
     only_takes=True,
 )
 def xack(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the number of messages that were successfully acknowledged by the consumer group member of a stream."""
+    """Marks entries as done for a group, and counts those that were pending."""
     entries = db.read(words[1], STREAM_KIND)
     if entries is None or not Group(entries, words[2]).exists():
         return ZERO
@@ -203,7 +203,7 @@ def xack(db: Keyspace, words: list[bytes]) -> bytes:
     instead="XPENDING with a shorter range or a smaller count",
 )
 def xpending(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the information and entries from a stream consumer group's pending entries list."""
+    """Shows what a group has delivered without an XACK yet: as totals, or entry by entry for a range of IDs."""
     if len(words) == 3:
         group = find_group(db, words[1], words[2])
         check_pending(db, words, group)
@@ -261,8 +261,7 @@ def _parse_idle(word: bytes, command: str) -> int:
     instead=FEWER_IDS,
 )
 def xclaim(db: Keyspace, words: list[bytes]) -> bytes:
-    """Changes, or acquires, ownership of a message in a consumer group, as if the message was delivered a \
-    consumer group member."""
+    """Hands the named pending entries to a consumer, if they have been idle for long enough."""
     stream = find_group(db, words[1], words[2]).stream
     idle_ms = _parse_idle(words[4], "XCLAIM")
     ids: list[bytes] = []
@@ -331,8 +330,7 @@ def _parse_count(word: bytes) -> int:
     instead="XAUTOCLAIM with a smaller COUNT",
 )
 def xautoclaim(db: Keyspace, words: list[bytes]) -> bytes:
-    """Changes, or acquires, ownership of messages in a consumer group, as if the messages were delivered to \
-    as consumer group member."""
+    """Scans a group's pending entries from a cursor, and hands those that are idle long enough to a consumer."""
     idle_ms, start = _parse_idle(words[4], "XAUTOCLAIM"), parse_range_id(words[5])
     options = parse_options(words[6:], {b"COUNT": _parse_count, b"JUSTID": None})
     count, wants_ids = options.get(b"COUNT", 100), b"JUSTID" in options

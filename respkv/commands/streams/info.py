@@ -37,7 +37,7 @@ def _positions(group: Group) -> dict[str, object]:
     instead="XINFO STREAM without FULL, and XRANGE or XPENDING with a count",
 )
 def stream(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns information about a stream."""
+    """Shows a stream's length, IDs, and first and last entry. FULL lists entries, groups and consumers."""
     entries = existing_stream(db, words[2])
     options = [word.upper() for word in words[3:5]]
     if len(words) not in {3, 4, 6} or options not in [[], [b"FULL"], [b"FULL", b"COUNT"]]:
@@ -98,7 +98,7 @@ def _describe_consumer(consumer: Consumer, pending: list[Pending], count: int | 
 
 @key_command("XINFO|GROUPS key", flags="readonly", since="5.0.0")
 def groups(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns a list of the consumer groups of a stream."""
+    """Shows for each group of a stream its position, its lag, and its counts of consumers and pending entries."""
     described = [
         {"name": group.name, "consumers": len(group.consumers()), "pending": group.pending_count(), **_positions(group)}
         for group in groups_of(existing_stream(db, words[2]))
@@ -118,7 +118,7 @@ def respkv_late(db: Keyspace, words: list[bytes]) -> bytes:
     "XINFO|CONSUMERS key group", flags="readonly", since="5.0.0", instead="XINFO GROUPS, or XPENDING with a count"
 )
 def consumers(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns a list of the consumers in a consumer group."""
+    """Shows for each consumer of a group how many entries it has pending, and how long it has been idle."""
     group = group_of(existing_stream(db, words[2]), words)
     check_pending(db, words, group)
     counts = group.pending_counts()

@@ -252,8 +252,7 @@ _reading = partial(
     instead="XREAD with a smaller COUNT",
 )
 def xread(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns messages from multiple streams with IDs greater than the ones requested. \
-    Blocks until a message is available otherwise."""
+    """Reads what follows a given ID in each of several streams. With BLOCK, it waits if nothing does."""
     reading = parse_reading(words)
     starts = [_start(db, key, word) for key, word in reading.streams]
     found: list[tuple[bytes, bytes]] = []
@@ -308,8 +307,7 @@ def encode_streams(found: list[tuple[bytes, bytes]], resp: int) -> bytes:
     instead="XREADGROUP with a smaller COUNT, or XAUTOCLAIM for pending entries",
 )
 def xreadgroup(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns new or historical messages from a stream for a consumer in a group. \
-    Blocks until a message is available otherwise."""
+    """Hands a consumer the entries that its group has not had yet (>), or else repeats its pending ones."""
     reading = parse_reading(words)
     name = reading.group or b""
     for key, word in reading.streams:

@@ -41,7 +41,7 @@ _READING_OPTIONS: Final = frozenset((*SET_CONDITIONS, b"GET", b"KEEPTTL"))
 
 @read_command("GET key", flags="readonly fast", group="string", shows_values=True)
 def get(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the string value of a key."""
+    """Reads a string, or nil for a missing key. Of concurrent values, it gives the newest."""
     return bulk(db.string(words[1]), db.resp)
 
 
@@ -89,7 +89,7 @@ def _set_events(words: list[bytes]) -> str:
     key_flags_of=_key_flags_of_set,
 )
 def set_(request: Request) -> Write:
-    """Sets the string value of a key, ignoring its type. The key is created if it doesn't exist."""
+    """Writes a string over whatever a key holds. Options add a condition or an expiry, or fetch the old value."""
     return _set(request, request.words)
 
 
@@ -149,7 +149,7 @@ def store_string(db: Keyspace, key: bytes, value: bytes, expire_at_ms: int | Non
     key_flags="OW update",
 )
 def setex(request: Request) -> Write:
-    """Sets the string value and expiration time of a key. Creates the key if it doesn't exist."""
+    """Writes a string that expires after some seconds (SETEX) or milliseconds (PSETEX)."""
     return _set(request, _with_option(request.words))
 
 
@@ -169,7 +169,7 @@ def _with_option(words: list[bytes]) -> list[bytes]:
     "SETNX key value", flags="write denyoom fast", group="string", access=WRITE, event="set", key_flags="OW insert"
 )
 def setnx(db: Keyspace, words: list[bytes]) -> bytes:
-    """Set the string value of a key only when the key doesn't exist."""
+    """Writes a string under a free name and replies 1. If the name is taken, the reply is 0."""
     if db.exists(words[1]):
         return ZERO
     db.set_string(words[1], words[2])
@@ -178,7 +178,7 @@ def setnx(db: Keyspace, words: list[bytes]) -> bytes:
 
 @write_command("GETSET key value", flags="write denyoom fast", group="string", access=BOTH, event="set")
 def getset(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the previous string value of a key after setting it to a new value."""
+    """Swaps a new string in, and replies with the old one or nil. Any expiry is removed."""
     old = db.string_read(words[1])
     db.set_string(words[1], words[2])
     return bulk(old, db.resp)
@@ -194,7 +194,7 @@ def getset(db: Keyspace, words: list[bytes]) -> bytes:
     key_flags="RW access delete",
 )
 def getdel(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the string value of a key after deleting the key."""
+    """Reads a string and removes its key in the same step."""
     value = db.string_read(words[1])
     if value is not None:
         db.delete(words[1])
@@ -214,7 +214,7 @@ def _getex_event(words: list[bytes]) -> str:
     event=KeyEvents(_getex_event, only_del=True),
 )
 def getex(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the string value of a key after setting its expiration time."""
+    """Reads a string. An option gives it a new deadline, or none, in the same step."""
     key = words[1]
     options = parse_expiring(words[2:], GETEX_OPTIONS)
     value = db.string_read(key)
@@ -233,7 +233,7 @@ def getex(db: Keyspace, words: list[bytes]) -> bytes:
     "MGET key ...", flags="readonly fast", group="string", tips="request_policy:multi_shard", shows_values=True
 )
 def mget(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the string values of one or more keys."""
+    """Reads several strings in the order given, with nil for each key that is missing or of another type."""
     values = db.limits.budget().look_up(words[1:], lambda key: db.string(key) if db.kind(key) == STRING else None)
     return bulks(values, db.resp)
 
@@ -250,7 +250,7 @@ def mget(db: Keyspace, words: list[bytes]) -> bytes:
     splits=True,
 )
 def mset(request: Request) -> Write:
-    """Creates or modifies the string values of one or more keys."""
+    """Writes pairs of key and string. Across leaders, other clients may see a partial result."""
     check_pairs(request.words)
     return _write_all(request)
 
@@ -274,7 +274,7 @@ def mset_led(db: Keyspace, words: list[bytes]) -> bytes:
     key_flags="OW insert",
 )
 def msetnx(request: Request) -> Steps:
-    """Modifies the string values of one or more keys only when all keys don't exist.
+    """Writes pairs of key and string and replies 1. If any name is taken, it writes none and replies 0.
 
     If the keys are in several partitions, commands other than MSETNX can run between its read and its writes.
     """
@@ -321,7 +321,7 @@ def _write_all(request: Request) -> Write:
 
 @read_command("STRLEN key", flags="readonly fast", group="string", since="2.2.0", access=EITHER)
 def strlen(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the length of a string value."""
+    """Tells how many bytes a string has, which is 0 for a missing key."""
     view = strings.view(db, words[1])
     return ZERO if view is None else integer(view.length)
 
@@ -342,7 +342,7 @@ def strlen(db: Keyspace, words: list[bytes]) -> bytes:
     instead="GETRANGE with a shorter range",
 )
 def getrange(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns a substring of the string stored at a key."""
+    """Reads the bytes from start through end of a string. Negative positions count from its end."""
     start, end = parse_integer(words[2]), parse_integer(words[3])
     view = strings.view(db, words[1])
     if view is None or (start < 0 and end < 0 and start > end):
@@ -364,7 +364,7 @@ def getrange(db: Keyspace, words: list[bytes]) -> bytes:
     key_flags="RW insert",
 )
 def append(db: Keyspace, words: list[bytes]) -> bytes:
-    """Appends a string to the value of a key. Creates the key if it doesn't exist."""
+    """Extends a string at its end, and replies with the new length. A missing key counts as empty."""
     key, part = words[1:]
     value = db.string(key) or b""
     db.limits.check_length(len(value) + len(part))
@@ -381,7 +381,7 @@ def append(db: Keyspace, words: list[bytes]) -> bytes:
     event="setrange",
 )
 def setrange(db: Keyspace, words: list[bytes]) -> bytes:
-    """Overwrites a part of a string value with another by an offset. Creates the key if it doesn't exist."""
+    """Writes bytes into a string from a position on, and fills any gap before them with zeros."""
     key, offset, part = words[1], parse_integer(words[2]), words[3]
     if offset < 0:
         raise ClientError("offset is out of range")

@@ -62,7 +62,7 @@ def _offset(db: Keyspace, word: bytes, *, size: int = 1) -> int:
     event="setbit",
 )
 def setbit(db: Keyspace, words: list[bytes]) -> bytes:
-    """Sets or clears the bit at offset of the string value. Creates the key if it doesn't exist."""
+    """Writes 0 or 1 to one position of a bitmap, which grows as needed. The reply is the old bit."""
     key, offset, bit = words[1], _offset(db, words[2]), words[3]
     if bit not in {b"0", b"1"}:
         raise ClientError(_BIT_ERROR)
@@ -80,7 +80,7 @@ def setbit(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("GETBIT key offset:integer", flags="readonly fast", group="bitmap", since="2.2.0")
 def getbit(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns a bit value by offset."""
+    """Reads one position of a bitmap. Everything beyond its end is 0."""
     offset = _offset(db, words[2])
     return ONE if (strings.view_read(db, words[1]) or _EMPTY).bit(offset) else ZERO
 
@@ -125,7 +125,7 @@ def _count(db: Keyspace, words: list[bytes], view: StringView, *, first: int, la
     instead="BITCOUNT with a shorter range",
 )
 def bitcount(db: Keyspace, words: list[bytes]) -> bytes:
-    """Counts the number of set bits (population counting) in a string."""
+    """Tells how many bits are 1, in a whole bitmap or in a range of its bytes or bits."""
     view = strings.view_read(db, words[1])
     if view is None:
         # Like Redis, do not check the range if the key does not exist.
@@ -153,7 +153,7 @@ def bitcount(db: Keyspace, words: list[bytes]) -> bytes:
     instead="BITPOS with a shorter range",
 )
 def bitpos(db: Keyspace, words: list[bytes]) -> bytes:
-    """Finds the first set (1) or clear (0) bit in a string."""
+    """Tells at which position a bitmap, or a range of it, first has the given bit."""
     bit = parse_integer(words[2])
     if bit not in {0, 1}:
         raise ClientError("The bit argument must be 1 or 0.")
@@ -187,7 +187,7 @@ def bitpos(db: Keyspace, words: list[bytes]) -> bytes:
     instead="GETRANGE to read the bitmaps in parts",
 )
 def bitop(db: Keyspace, words: list[bytes]) -> bytes:
-    """Performs bitwise operations on multiple strings, and stores the result."""
+    """Combines bitmaps with AND, OR or another operator into a destination, and replies with its length."""
     operation, key = parse_choice(words[1], (*COMBINE, *WITH_OTHERS, b"NOT", b"ONE")), words[2]
     if operation == b"NOT" and len(words) != 4:
         raise ClientError("BITOP NOT must be called with a single source key.")
@@ -269,7 +269,7 @@ def _access_of_bitfield(words: list[bytes]) -> str:
     key_flags_of=lambda words: "RO access" if _access_of_bitfield(words) == READ else "RW access update",
 )
 def bitfield(db: Keyspace, words: list[bytes]) -> bytes:
-    """Performs arbitrary bitfield integer operations on strings."""
+    """Treats runs of bits as signed or unsigned integers, and reads, writes or adds to several in one step."""
     operations = _operations(db, words[2:])
     ends = [operation.offset + operation.kind.size for operation in operations if operation.name != b"GET"]
     if not ends:
@@ -341,7 +341,7 @@ def _read_fields(db: Keyspace, key: bytes, operations: list[_Operation]) -> byte
 
 @key_command(f"BITFIELD_RO key [GET ({_FIELD}) ...]", flags="readonly fast", group="bitmap", since="6.0.0")
 def bitfield_ro(db: Keyspace, words: list[bytes]) -> bytes:
-    """Performs arbitrary read-only bitfield integer operations on strings."""
+    """Reads runs of bits as signed or unsigned integers. It is BITFIELD with GET as the only operation."""
     operations = _operations(db, words[2:])
     if any(operation.name != b"GET" for operation in operations):
         raise ClientError("BITFIELD_RO only supports the GET subcommand")

@@ -37,7 +37,7 @@ def holds(comparison: bytes, operand: bytes, *, value: bytes | None) -> bool:
 
 @read_command("DIGEST key", flags="readonly fast", group="string", since="8.4.0", shows_values=True)
 def digest(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the XXH3 hash of a string value, for the conditions IFDEQ and IFDNE."""
+    """Hashes a string with XXH3, for use in the conditions IFDEQ and IFDNE."""
     value = db.string_read(words[1])
     return db.nil if value is None else bulk(_digest_of(value))
 

@@ -15,25 +15,25 @@ _FLAGS = "write denyoom fast"
 
 @write_command("INCR key", flags=_FLAGS, group="string", access=BOTH, event="incrby")
 def incr(db: Keyspace, words: list[bytes]) -> bytes:
-    """Increments the integer value of a key by one. Uses 0 as initial value if the key doesn't exist."""
+    """Adds 1 to a counter and replies with the result. A missing key counts as 0."""
     return integer(strings.add_integer(db, words[1], 1))
 
 
 @write_command("DECR key", flags=_FLAGS, group="string", access=BOTH, event="incrby")
 def decr(db: Keyspace, words: list[bytes]) -> bytes:
-    """Decrements the integer value of a key by one. Uses 0 as initial value if the key doesn't exist."""
+    """Subtracts 1 from a counter and replies with the result. A missing key counts as 0."""
     return integer(strings.add_integer(db, words[1], -1))
 
 
 @write_command("INCRBY key increment:integer", flags=_FLAGS, group="string", access=BOTH, event="incrby")
 def incrby(db: Keyspace, words: list[bytes]) -> bytes:
-    """Increments the integer value of a key by a number. Uses 0 as initial value if the key doesn't exist."""
+    """Adds a whole amount to a counter and replies with the result. A missing key counts as 0."""
     return integer(strings.add_integer(db, words[1], parse_integer(words[2])))
 
 
 @write_command("DECRBY key decrement:integer", flags=_FLAGS, group="string", access=BOTH, event="incrby")
 def decrby(db: Keyspace, words: list[bytes]) -> bytes:
-    """Decrements a number from the integer value of a key. Uses 0 as initial value if the key doesn't exist."""
+    """Subtracts a whole amount from a counter and replies with the result. A missing key counts as 0."""
     decrement = parse_integer(words[2])
     if decrement == INTEGER_MIN:
         raise ClientError("decrement would overflow")
@@ -44,7 +44,7 @@ def decrby(db: Keyspace, words: list[bytes]) -> bytes:
     "INCRBYFLOAT key increment:double", flags=_FLAGS, group="string", since="2.6.0", access=BOTH, event="incrbyfloat"
 )
 def incrbyfloat(db: Keyspace, words: list[bytes]) -> bytes:
-    """Increment the floating point value of a key by a number. Uses 0 as initial value if the key doesn't exist."""
+    """Adds a decimal amount, which may be negative, to the number in a string. The sum comes back as text."""
     value = db.string(words[1])
     before = parse_float(b"0" if value is None else value)
     total = format_float(add_floats(before, parse_float(words[2])))

@@ -65,7 +65,7 @@ def _existing(values: Iterable[bytes | None]) -> Iterator[bytes]:
     key_flags="RW insert",
 )
 def pfadd(db: Keyspace, words: list[bytes]) -> bytes:
-    """Adds elements to a HyperLogLog key. Creates the key if it doesn't exist."""
+    """Lets a HyperLogLog count these elements. The reply is 1 if that changed or created it."""
     value = db.string(words[1])
     if value is None:
         changed = with_elements(_NEW, words[2:]) or _NEW
@@ -84,7 +84,7 @@ def pfadd(db: Keyspace, words: list[bytes]) -> bytes:
     "PFCOUNT key ...", flags="readonly", group="hyperloglog", since="2.8.9", may_replicate=True, key_flags="RW access"
 )
 def pfcount(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the approximated cardinality of the set(s) observed by the HyperLogLog key(s)."""
+    """Estimates how many distinct elements were given to a HyperLogLog, or to several taken together."""
     if len(words) == 2:
         value = db.string_read(words[1])
         if value is None:
@@ -158,6 +158,6 @@ def unite(db: Keyspace, words: list[bytes]) -> bytes:
     key_flags="RW access insert, RO access",
 )
 def pfmerge(db: Keyspace, words: list[bytes]) -> bytes:
-    """Merges one or more HyperLogLog values into a single key."""
+    """Makes the destination count every element that it or any of the source HyperLogLogs has counted."""
     strings.set_registers(db, words[1], _merged(map(db.string, dict.fromkeys(words[1:]))))
     return OK

@@ -21,7 +21,7 @@ _CELL_BYTES = 4
     since="7.0.0",
 )
 def lcs(db: Keyspace, words: list[bytes]) -> bytes:
-    """Finds the longest common substring."""
+    """Compares two strings for the longest subsequence they share, and gives its text, length or positions."""
     try:
         left, right = (db.string_read(key) or b"" for key in words[1:3])
     except WrongTypeError:

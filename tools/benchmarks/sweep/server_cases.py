@@ -22,7 +22,7 @@ ALL_KEYS = [
 
 CONNECTIONS = [
     *each("PING", "ECHO text", "HELLO 2", "SELECT 0", "RESET", "TIME", "ROLE"),
-    *each("LASTSAVE", "WAIT 0 0", "WAITAOF 0 0 0", may_be_empty=True),
+    *each("LASTSAVE", "BGREWRITEAOF", "WAIT 0 0", "WAITAOF 0 0 0", may_be_empty=True),
     Case("AUTH default any"),
     *each("READONLY; READWRITE", "ASKING", like="PING"),
     *subcommands("CLIENT", "HELP, ID, INFO, LIST, GETNAME, SETNAME name, SETINFO LIB-NAME name, REPLY ON, UNPAUSE"),
