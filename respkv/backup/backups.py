@@ -39,7 +39,7 @@ def write_backup(
         warnings = _write_moment(node, path, tally, reporter, saved_by=saved_by, needs_keys=needs_keys)
     except NoMomentError as error:
         warnings = [f"warning: the keys were read one by one, so they are not of one moment: {error}"]
-        _write_key_by_key(node, path, tally, reporter, saved_by=saved_by, needs_keys=needs_keys)
+        warnings += _write_key_by_key(node, path, tally, reporter, saved_by=saved_by, needs_keys=needs_keys)
     except (RefusedError, DamageError) as error:
         raise RefusedError(f"the backup has failed, and {path} was not changed: {error}") from None
     return warnings
@@ -73,7 +73,8 @@ def _write_moment(
 
 def _write_key_by_key(
     node: RedisNode, path: Path, tally: Tally, reporter: Reporter, *, saved_by: str, needs_keys: bool
-) -> None:
+) -> list[str]:
+    """Write each key as a client reads it, and return warnings."""
     first = Masters(node, is_whole=bool(saved_by))
     numbers = find_databases(first.nodes, reporter)
     if numbers is None:
@@ -82,13 +83,12 @@ def _write_key_by_key(
     databases = {0: first} | {
         number: Masters(node.in_database(number), is_whole=bool(saved_by)) for number in numbers or () if number
     }
+    linearizable = find_linearizable(node)
     with reporter.progress_bar("saving", total=sum(masters.count() for masters in databases.values())) as show:
 
         def records() -> Iterator[bytes]:
             if saved_by:
                 yield files.packed_author(saved_by)
-            if (linearizable := find_linearizable(node)) is None:
-                tally.fail_in_part(b"the consistency of the databases", CONSISTENCY_UNKNOWN)
             yield from map(files.packed_linearizable, sorted(linearizable or ()))
             yield files.packed_libraries(node.demand(b"FUNCTION", b"DUMP"))
             yield from map(files.packed_index, read_indexes(node, find_indexes(node, tally), tally, prefix=b""))
@@ -110,6 +110,9 @@ def _write_key_by_key(
             replace_file(path, files.packed_file(records()))
         except OSError as error:
             raise RefusedError(f"cannot write {path}: {error.strerror}") from None
+    if linearizable is None:
+        return [f"warning: a restore cannot check the consistency of the databases, because {CONSISTENCY_UNKNOWN}"]
+    return []
 
 
 def _refuse_limited_user(node: RedisNode, path: Path) -> None:

@@ -20,7 +20,7 @@ from respkv.errors import RefusedError
 PROBED_MAX: Final = 1024
 """How many databases are tried if the user may not run INFO."""
 CONSISTENCY_UNKNOWN: Final = (
-    "the user may not ask which databases are linearizable. Give it +config|get or +respkv|status"
+    "the user may not ask which databases are linearizable. Give it +respkv|status, or +info for nodes after 0.8.0"
 )
 
 
@@ -109,11 +109,17 @@ def _linearizable_in_status(cluster: RedisNode) -> set[int] | None:
     """RESPKV STATUS is not in @admin, so most users without CONFIG may run it."""
     (reply,) = cluster.ask([b"RESPKV", b"STATUS"])
     if not isinstance(reply, bytes):
-        fields = cluster.info()
-        return set() if fields and "respkv_version" not in fields else None
+        return _linearizable_in_info(cluster.info())
     with explained(cluster.address):
         status = msgspec.json.decode(reply, type=_Status)
     return {each.number for each in status.databases if each.consistency == LINEARIZABLE}
+
+
+def _linearizable_in_info(fields: dict[str, str]) -> set[int] | None:
+    """A user with only +@read and +info may ask this way. Nodes up to 0.8.0 lack the field."""
+    if (numbers := fields.get("respkv_linearizable_databases")) is not None:
+        return {int(number) for number in numbers.split(",") if number}
+    return set() if fields and "respkv_version" not in fields else None
 
 
 def show_databases(counts: dict[int, int]) -> str:

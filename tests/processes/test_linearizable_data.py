@@ -56,8 +56,13 @@ def test_restore_does_not_make_a_linearizable_database_available_unasked(tmp_pat
                 assert "CONFIG SET db2-consistency linearizable" in " ".join(capsys.readouterr().err.split())
             monkeypatch.setenv("RESPKV_USER", "limited")
             limited = ("-p", port, "-a", "secret")
-            for rule, advice in (("-respkv|status", "Give it +config|get"), ("+respkv|status", "CONFIG SET db2-")):
-                node.ask("ACL", "SETUSER", "limited", "on", ">secret", "~*", "+@all", "-@admin", rule)
+            for rule, advice in (
+                ("-info", "Give it +respkv|status"),
+                ("+info", "SET db2-"),
+                ("+respkv|status", "SET db2-"),
+            ):
+                rules = ("+@all", "-@admin", "-info", "-respkv|status", rule)
+                node.ask("ACL", "SETUSER", "limited", "on", ">secret", "~*", *rules)
                 assert respkv("restore", backup, *limited) == 1
                 assert advice in " ".join(capsys.readouterr().err.split())
             assert not client.keys()
@@ -68,9 +73,13 @@ def test_restore_does_not_make_a_linearizable_database_available_unasked(tmp_pat
             assert respkv("restore", backup, *limited) == respkv("backup", backup, *limited) == 0
             file = files.File(backup.read_bytes())
             assert ([entry.key for entry in file.records()], file.linearizable) == ([b"lock"], {2})
-            node.ask("ACL", "SETUSER", "limited", "-respkv|status")
-            assert respkv("backup", backup, *limited) == 1
-            assert "not saved: the consistency of the databases" in capsys.readouterr().out
+            reader = ("reset", "on", ">secret", "%R~*", "+@read", "+@connection", "+function|dump", "+ft._list")
+            for rule, marked in (("+info", {2}), ("-info", set())):
+                node.ask("ACL", "SETUSER", "limited", *reader, rule)
+                assert respkv("backup", backup, *limited) == 0
+                file = files.File(backup.read_bytes())
+                assert ([entry.key for entry in file.records()], file.linearizable) == ([b"lock"], marked)
+                assert ("cannot check the consistency" in " ".join(capsys.readouterr().out.split())) == (not marked)
 
 
 def test_the_consistency_survives_a_restart_whatever_the_file_says(tmp_path):

@@ -8,7 +8,7 @@ from respkv import formats
 from respkv.datatypes.dumps import dumped_string
 from respkv.datatypes.rdb import files
 from tests.support.command_line import respkv
-from tests.upgrades.releases import FORMAT_2, FORMAT_6
+from tests.upgrades.releases import FORMAT_2, FORMAT_6, FORMAT_8
 from tools.cluster.harness import running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -43,6 +43,21 @@ def test_only_a_restore_into_another_database_switches_the_format(tmp_path, rele
         assert respkv("restore", two_databases, "--replace", "-p", new.port) == 0
         with new.client(db=1) as client:
             assert client.get("b") == b"2"
+
+
+def test_a_read_only_user_backs_up_a_node_whose_info_lacks_the_consistency(tmp_path, release, capsys, monkeypatch):
+    path = tmp_path / "backup.rdb"
+    with running_cluster(tmp_path, count=1, start=False) as cluster:
+        (node,) = cluster.nodes
+        node.entry = [*release(FORMAT_8), "server"]
+        cluster.start()
+        assert node.ask("SET", "a", 1) == b"OK"
+        rules = ("%R~*", "+@read", "+@connection", "+info", "+function|dump", "+ft._list")
+        assert node.ask("ACL", "SETUSER", "reader", "on", ">secret", *rules) == b"OK"
+        monkeypatch.setenv("RESPKV_USER", "reader")
+        assert respkv("backup", path, "-p", node.port, "-a", "secret") == 0
+    assert [each.key for each in files.File(path.read_bytes()).records()] == [b"a"]
+    assert "cannot check the consistency" in " ".join(capsys.readouterr().out.split())
 
 
 def test_a_moment_needs_enough_new_nodes_and_leaves_the_way_back_open(tmp_path, release, capsys):

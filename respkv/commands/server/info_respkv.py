@@ -162,6 +162,7 @@ def _quorum(context: Context) -> Fields:
         "speculative_reads": statistics.speculative_reads_total,
         "speculative_writes": statistics.speculative_writes_total,
         "speculation_allowed": yes_or_no(context.coordinator.deadlines.speculation_allowed),
+        "linearizable_databases": ",".join(map(str, sorted(context.cluster.ring.linearizable))),
         "linearizable_led": ",".join(str(group) for group in leaderships.led() if not is_shard(group)),
         "shards": context.cluster.ring.shards,
         "shards_led": ",".join(str(group - DATABASES) for group in leaderships.led() if is_shard(group)),
