@@ -76,7 +76,8 @@ def _start_of(path: Path) -> bytes:
 def _may_have_keys(path: Path) -> bool:
     try:
         with path.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
-            records = files.File(cast("bytes", data), whole_bytes_max=0).records()
-            return any(not isinstance(record, files.Library | files.Index) for record in records)
+            file = files.File(cast("bytes", data), whole_bytes_max=0)
+            has_keys = any(not isinstance(record, files.Library | files.Index) for record in file.records())
+            return has_keys or file.command_bytes > 0
     except (OSError, ClientError, ValueError):
         return True

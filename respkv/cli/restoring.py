@@ -16,6 +16,7 @@ from typing import Annotated, cast
 
 import typer
 
+from respkv.backup import append_only
 from respkv.backup.archived import ArchivedMoment
 from respkv.backup.cut_file import write_cut
 from respkv.cli import going_back
@@ -69,6 +70,10 @@ def run_restore(  # noqa: PLR0913 - one for each option
     ] = None,
     into: IntoOption = None,
     bitmaps: BitmapsOption = "",
+    is_snapshot_enough: Annotated[
+        bool,
+        typer.Option("--snapshot-only", help="Restore a snapshot of Redis without the writes in its append-only file."),
+    ] = False,
     is_confirmed: Annotated[bool, typer.Option("--yes", "-y", help="With --at: delete without asking.")] = False,
     cluster: ClusterOption = None,
     chains: ChainsOption = None,
@@ -83,9 +88,13 @@ def run_restore(  # noqa: PLR0913 - one for each option
     Restored keys are new writes: nodes that were down, and return with older data, do not undo them. The command can be
     run again. What respkv cannot hold, such as time series, is reported, and the rest is restored.
 
+    The commands in an append-only file of Redis are not replayed. A snapshot that may lack such writes is refused.
+
     Exit code 0: everything was restored; 1: something was not, or the archive has a fault, and the reason was shown; 2:
     the node did not answer.
     """
+    if at is None:
+        append_only.refuse_commands(Path(source))
     request = going_back.request_for(str(source), at=at, cluster=cluster, chains=chains, occurrence=occurrence)
     target = RedisNode(address)
     restore = partial(_restore_file, target, database=database, into=into, bitmaps=pattern_of(bitmaps))
@@ -95,7 +104,7 @@ def run_restore(  # noqa: PLR0913 - one for each option
             target.checked(reply)
         if request is None:
             prepare = partial(_prepare_for_file, target, outcome, may_replace=may_replace)
-            return restore(Path(source), name=str(source), prepare=prepare)
+            return restore(Path(source), name=str(source), prepare=prepare, is_snapshot_enough=is_snapshot_enough)
         moment = going_back.choose_moment(source, target, request)
         is_whole = database is None and into is None
         return _restore_moment(
@@ -153,6 +162,7 @@ def _restore_file(
     prepare: Callable[[dict[int, int]], None],
     has_libraries: bool = True,
     bitmaps: bytes = b"",
+    is_snapshot_enough: bool = False,
 ) -> int:
     """Restore an RDB file. After all other checks, `prepare` gets the number of keys for each target database."""
     tally = Tally("restored")
@@ -162,6 +172,7 @@ def _restore_file(
         with path.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
             release = partial(data.madvise, mmap.MADV_DONTNEED)
             file = files.File(cast("bytes", data), whole_bytes_max=READ_PIECE_BYTES, release=release)
+            _check_append_only(path, file, is_snapshot_enough=is_snapshot_enough)
             counts = _count_keys(file)
             targets = _choose_targets(counts, database=database, into=into)
             check_target(cluster, targets.values(), advice="`--database N --into M` restores one database into another")
@@ -179,6 +190,17 @@ def _restore_file(
         report(tally, f"from {name}", "the restore has not come to its end")
         raise
     return report(tally, f"from {name}")
+
+
+def _check_append_only(path: Path, file: files.File, *, is_snapshot_enough: bool) -> None:
+    missing = append_only.missing_writes(path, file)
+    if missing and not is_snapshot_enough:
+        raise RefusedError(
+            f"nothing was written, because {missing}. {append_only.HOW_TO_MOVE}. "
+            "`--snapshot-only` restores the snapshot without those writes"
+        )
+    if missing:
+        say(f"warning: {missing}")
 
 
 def _count_keys(file: files.File) -> dict[int, int]:

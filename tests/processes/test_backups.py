@@ -276,6 +276,27 @@ def test_a_backup_names_keys_with_concurrent_values(
     assert len(entries_in(tmp_path / "dump.rdb")) == 3
 
 
+@pytest.mark.slow
+def test_a_snapshot_that_lacks_the_writes_of_an_append_only_file_is_refused(cluster, tmp_path, capsys):
+    with stock_server(tmp_path, "--appendonly", "yes") as socket, redis.Redis(unix_socket_path=str(socket)) as theirs:
+        theirs.set("early", 1)
+        theirs.save()
+        theirs.bgrewriteaof()
+        wait_until("the rewrite has ended", lambda: not theirs.info()["aof_rewrite_in_progress"])
+        theirs.set("late", 1)
+    directory, joined = tmp_path / "appendonlydir", tmp_path / "appendonly.aof"
+    (base,), (commands,) = directory.glob("*.base.rdb"), directory.glob("*.incr.aof")
+    joined.write_bytes(base.read_bytes() + commands.read_bytes())
+    node, options = cluster[0], ("--replace", "-p", cluster[0].port)
+    for path in (directory, commands, tmp_path / "dump.rdb", base, joined):
+        assert respkv("restore", path, *options) == 1
+        assert "and run `respkv import`" in " ".join(capsys.readouterr().err.split())
+        assert node.ask("EXISTS", "early", "late") == 0
+        outcome = respkv("restore", path, "--snapshot-only", *options), node.ask("DEL", "early")
+        assert outcome == ((1, 0) if path in {directory, commands} else (0, 1))
+        assert "append-only" in "".join(capsys.readouterr())
+
+
 def test_a_backup_logs_in_as_the_user_in_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RESPKV_USER", "saver")
     (port,) = free_ports(1)

@@ -3,7 +3,7 @@
 A file begins with `REDIS` and a four-digit version, or with `VALKEY` and a three-digit one. Each record then begins
 with an opcode byte. For a key, that byte is the type of its value, as in DUMP, and the key and the value follow. A
 key's expiry precedes it. The file ends with the byte 255. Since version 5, a checksum of all preceding bytes follows,
-which is 0 if none was computed.
+which is 0 if none was computed. In an append-only file, commands may follow the checksum.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -60,6 +61,11 @@ _SKIPPED: Final = {
     _SIZES: parts(NUMBER, NUMBER),
 }
 """Records that a restored cluster does not need."""
+SAVED_AT: Final = b"ctime"
+"""When Redis began the snapshot, in Unix seconds. The files of respkv lack this fact."""
+AOF_BASE: Final = b"aof-base"
+_AOF_PREAMBLE: Final = b"aof-preamble"
+"""One of these two facts is 1 in the snapshot of an append-only file: the first since Redis 7, the second before."""
 _LINEARIZABLE: Final = b"respkv-linearizable"
 _BITMAP: Final = b"respkv-bitmap"
 _INDEX: Final = b"respkv-index"
@@ -226,7 +232,7 @@ class File:
     def __init__(
         self, data: bytes, *, whole_bytes_max: float = math.inf, release: Callable[[], object] = lambda: None
     ) -> None:
-        """Raises ClientError if `data` is not a complete file.
+        """Raises ClientError if `data` is not a complete file, or an append-only file with a complete snapshot.
 
         A value larger than `whole_bytes_max` becomes a `LongEntry`. `release` is passed to `encoding.FileReader`.
         """
@@ -236,11 +242,6 @@ class File:
         version = int(header[1] or header[2])
         if version > encoding.VERSION_MAX:
             raise ClientError("the file was written by a later version of Redis than respkv knows")
-        size = len(data) - (MARK_BYTES if _MARK.fullmatch(data[-MARK_BYTES:]) else 0)
-        self._end = size - (_CHECKSUM_BYTES if version >= _WITH_CHECKSUM else 0)
-        expected = int.from_bytes(data[self._end : size], "little")
-        if data[self._end - 1] != _END or (expected and _checksum(data, self._end, release) != expected):
-            raise ClientError("the file is damaged or incomplete")
         self._data = data
         self._whole_bytes_max = whole_bytes_max
         self._release = release
@@ -249,6 +250,29 @@ class File:
         self._aliases: list[bytes] = []
         self.linearizable: set[int] = set()
         """The databases that were linearizable, as far as the file has been read."""
+        self.facts = _facts_of_redis(data)
+        self.is_append_only = b"1" in {self.facts.get(AOF_BASE), self.facts.get(_AOF_PREAMBLE)}
+        self.command_bytes = 0
+        """The size of the commands that follow the snapshot in an append-only file."""
+        self._checksum_bytes = _CHECKSUM_BYTES if version >= _WITH_CHECKSUM else 0
+        self._end = len(data) - (MARK_BYTES if _MARK.fullmatch(data[-MARK_BYTES:]) else 0) - self._checksum_bytes
+        if self._is_sealed():
+            return
+        if not self.is_append_only:
+            raise ClientError("the file is damaged or incomplete")
+        # Reading stops at the end byte of the snapshot, or else at a record that cannot be read.
+        for _ in self.records():
+            pass
+        self._end = self.position + 1
+        self.command_bytes = len(data) - self._end - self._checksum_bytes
+        if self.command_bytes < 0 or not self._is_sealed():
+            raise ClientError("the snapshot in this append-only file is damaged, or has a type that respkv cannot read")
+
+    def _is_sealed(self) -> bool:
+        """Return whether the end byte and the right checksum are where `_end` says."""
+        data, end = self._data, self._end
+        expected = int.from_bytes(data[end : end + self._checksum_bytes], "little")
+        return data[end - 1] == _END and (not expected or _checksum(data, end, self._release) == expected)
 
     def records(self) -> Iterator[Record]:
         """Yield the records in order, from the start of the file.
@@ -342,6 +366,18 @@ class File:
 
     def _rest(self, reason: str) -> Omission:
         return Omission(b"everything from byte %d of %d on" % (self.position, len(self._data)), reason)
+
+
+def _facts_of_redis(data: bytes) -> dict[bytes, bytes]:
+    """Return the facts before the first other record that say when and why Redis has saved the file."""
+    reader, facts = encoding.Reader(data, len(HEADER)), {}
+    with suppress(MalformedDumpError):
+        while reader.byte() == _FACT:
+            if (name := reader.string()) in {SAVED_AT, AOF_BASE, _AOF_PREAMBLE}:
+                facts[name] = reader.string()
+            else:
+                reader.skip_string()
+    return facts
 
 
 def _checksum(data: bytes, end: int, release: Callable[[], object]) -> int:
