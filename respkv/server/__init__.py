@@ -6,7 +6,7 @@
 `supervision`   goes into the background, writes the pid file, and reports to systemd.
 `start`         reads the directory of a node and writes what `node.startup` decides.
 `machine`       finds the default name of the machine.
-`open_files`    divides the limit on open files among clients and the tables.
+`open_files`    divides the limit on open files among clients, peers, the tables and the log.
 `crashes`       remembers the bugs that have stopped the node.
 `reactor`       runs the turns of the node.
 `heartbeats`    tells peers that the node is alive while long work holds up its turns.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import select
 import socket
@@ -13,6 +14,7 @@ from typing import Final
 
 from respkv.config.founders import host_and_port
 from respkv.node import turns
+from respkv.node.clients.admission import FULL
 from respkv.node.clients.session import IN_FLIGHT_MAX
 from respkv.server.sockets import READ, WRITE, Channel, Sockets
 from respkv.server.tls import TlsSocket
@@ -256,6 +258,11 @@ class Clients:
         """How much the buffers of replies have grown since `close_hoarders`."""
 
     def accept(self, accepted: socket.socket, address: str) -> None:
+        if len(self.by_id) >= self.sockets.limits.clients:
+            with accepted, contextlib.suppress(OSError):
+                accepted.send(FULL)
+            self.sockets.note_refused()
+            return
         channel = self._add(accepted)
         local_address = address if accepted.family == socket.AF_UNIX else host_and_port(*accepted.getsockname()[:2])
         field = self.sockets.settings.tls_auth_clients_user

@@ -29,7 +29,7 @@ from respkv.transport.packets import PACKET_BYTES_MAX, LazyPacket, PacketReader,
 PEER_READ_BYTES: Final = 262144
 PEER_READS_PER_TURN: Final = 4
 STRANGERS_MAX: Final = 256
-"""How many connections may be in the handshake at the same time. `main` reserves more open files."""
+"""How many connections may be in the handshake at the same time. There are fewer if open files are short."""
 OUTDATED_WARNING_S: Final = 60.0
 """How often the log names a node whose release is too old for this cluster. It dials several times a second."""
 TLS_FIRST_BYTE: Final = b"\x16"
@@ -414,6 +414,7 @@ class Peers:
             self.sockets.modify(channel, 0 if self.is_ignored(peer) else READ)
 
     def adopt_link(self, link: OutgoingLink) -> None:
+        self.sockets.make_room()
         self.links[link.peer] = link
         self.sockets.add(link)
         self.sockets.post((turns.PEER_OPENED, link.peer))

@@ -15,11 +15,14 @@ from respkv.config.founders import host_and_port, unix_address
 from respkv.config.settings import Settings
 from respkv.node import turns
 from respkv.node.node import Node
+from respkv.server.open_files import connection_limits
 
 READ: Final = select.EPOLLIN
 WRITE: Final = select.EPOLLOUT
 ACCEPTS_PER_TURN_MAX: Final = 64
 HANDSHAKE_S: Final = 5.0
+FULL_WARNING_S: Final = 60.0
+"""How often the log says that connections are refused for lack of open files."""
 KEEP_ALIVE_S_MAX: Final = 32767
 """The kernel refuses a longer interval."""
 
@@ -60,6 +63,10 @@ class ListenerChannel(Channel):
                 self._sockets.on_event("warning", f"cannot accept a connection: {error}")
                 self._sockets.modify(self, 0)
                 return
+            if not self._sockets.make_room():
+                accepted.close()
+                self._sockets.note_refused()
+                continue
             accepted.setblocking(False)
             if accepted.family == socket.AF_UNIX:
                 self._accept(accepted, unix_address(self._sockets.settings.unixsocket))
@@ -81,8 +88,14 @@ class Handshakes:
     def begin(self, channel: Channel, *, count_max: int) -> None:
         """Add a connection. If there are too many, refuse the oldest, so that silent ones keep nobody out."""
         if len(self._begun) >= count_max:
-            self._refuse(next(iter(self._begun)), "too many handshakes at the same time")
+            self.refuse_oldest()
         self._begun[channel] = time.monotonic()
+
+    def count(self) -> int:
+        return len(self._begun)
+
+    def refuse_oldest(self) -> None:
+        self._refuse(next(iter(self._begun)), "too many handshakes at the same time")
 
     def end(self, channel: Channel) -> None:
         self._begun.pop(channel, None)
@@ -107,12 +120,31 @@ class Sockets:
         """Everything else."""
         self.handshakes: list[Handshakes] = []
         """The handshakes in progress, for each port."""
+        self.limits = connection_limits(settings)
+        self._warn_at = 0.0
         self._channels: dict[int, Channel] = {}
         self._listeners: list[ListenerChannel] = []
         self._from_threads: deque[turns.Arrival] = deque()
         self._is_woken = False
         self._wake_descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self.epoll.register(self._wake_descriptor, READ)
+
+    def make_room(self) -> bool:
+        """Return whether another connection may be added. At the limit, end handshakes of the port that has most."""
+        while len(self._channels) - len(self._listeners) >= self.limits.total:
+            busiest = max(self.handshakes, key=lambda each: each.count(), default=None)
+            if busiest is None or not busiest.count():
+                return False
+            busiest.refuse_oldest()
+        return True
+
+    def note_refused(self) -> None:
+        """Count a connection that was closed at once because of `limits`."""
+        self.node.statistics.connections_received_total += 1
+        self.node.statistics.connections_rejected_total += 1
+        if time.monotonic() >= self._warn_at:
+            self._warn_at = time.monotonic() + FULL_WARNING_S
+            self.on_event("warning", "refusing connections: the limit on open files allows no more (ulimit -Hn)")
 
     def add(self, channel: Channel) -> None:
         self._channels[channel.descriptor] = channel

@@ -7,12 +7,10 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
+from respkv.server.open_files import CLIENTS_PER_HANDSHAKE
 from respkv.server.sockets import READ, Channel, Handshakes, Sockets
 from respkv.server.tls import TlsSocket, reason_of
 
-CLIENTS_PER_HANDSHAKE: Final = 4
-"""A port has at most `maxclients` divided by this many handshakes at the same time. `main` reserves open files for
-them."""
 PLAIN_TEXT_REASONS: Final = frozenset({"WRONG_VERSION_NUMBER", "HTTP_REQUEST", "HTTPS_PROXY_REQUEST"})
 
 

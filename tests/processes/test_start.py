@@ -198,14 +198,75 @@ def test_tables_that_vanish_stop_the_node(tmp_path: Path) -> None:
         assert "not starting" not in node.log()
 
 
+def patched_server(code: str) -> tuple[str, ...]:
+    """Return a program that runs some code, and then a node."""
+    run = "import sys; from respkv.server.main import run_server; sys.exit(run_server(sys.argv[1:]))"
+    return sys.executable, "-c", f"{code}\n{run}"
+
+
+def with_open_files(limit: int) -> tuple[str, ...]:
+    return patched_server(f"import resource; resource.setrlimit(resource.RLIMIT_NOFILE, ({limit}, {limit}))")
+
+
+SLOW_WAITS = """
+import time, trio
+from respkv.server.housekeeping import INTERVAL_S
+
+start, run_sync, delay_s = trio.Nursery.start, trio.to_thread.run_sync, 1.2 * INTERVAL_S
+
+async def slow_start(*arguments):
+    await trio.sleep(delay_s)
+    return await start(*arguments)
+
+async def slow_thread(work, *arguments, **options):
+    return await run_sync(lambda: time.sleep(delay_s) or work(*arguments), **options)
+
+trio.Nursery.start, trio.to_thread.run_sync = slow_start, slow_thread
+"""
+"""Lets the tasks that already run have a round whenever a node waits for a new task or for a thread."""
+
+
+@pytest.mark.slow
+def test_a_node_starts_and_stops_with_a_delay_at_each_wait(tmp_path: Path) -> None:
+    """Housekeeping read the routes for the link to a peer before the first turn had computed them."""
+    with running_cluster(tmp_path, count=2, start=False) as cluster:
+        slow = cluster[1]
+        slow.entry = patched_server(SLOW_WAITS)
+        cluster.start()
+        wait_until("it writes", lambda: slow.ask("SET", "key", "value") == b"OK")
+        slow.signal(signal.SIGTERM)
+        assert slow.wait_ended() == EXIT_STOPPED, slow.log_tail()
+
+
+@pytest.mark.slow
+def test_idle_connections_leave_open_files_for_the_disk(tmp_path: Path) -> None:
+    node = lone_node(tmp_path)
+    node.entry = with_open_files(256)
+    node.start()
+    with contextlib.ExitStack() as stack:
+        stack.callback(node.kill)
+        wait_until("it writes", lambda: node.ask("SET", "key", "value") == b"OK")
+        admin = stack.enter_context(node.connect())
+        for port in (node.cluster_port, node.port, node.cluster_port):
+            for _ in range(160):
+                stack.enter_context(socket.create_connection((HOST, port), 60))
+            # The node has accepted all earlier connections when it answers this one, or closes it.
+            with socket.create_connection((HOST, port), 60) as last, contextlib.suppress(ConnectionResetError):
+                last.sendall(b"PING\r\n" * 100)
+                last.recv(1)
+            # This saves a file.
+            assert admin.ask("ACL", "SETUSER", f"user{port}", "on") == b"OK"
+            # A quarter of the limit belongs to the tables, which have no files yet.
+            assert len(list(Path(f"/proc/{node.pid}/fd").iterdir())) <= 256 - 64
+        assert "cannot accept" not in node.log()
+        node.signal(signal.SIGTERM)
+        assert node.wait_ended() == EXIT_STOPPED, node.log_tail()
+
+
 @pytest.mark.slow
 def test_maxclients_is_half_of_the_open_files_that_are_allowed(tmp_path: Path) -> None:
     node = lone_node(tmp_path)
-    limited = (
-        "import resource, sys; resource.setrlimit(resource.RLIMIT_NOFILE, (512, 512)); "
-        "from respkv.server.main import run_server; "
-    )
-    node.entry = (sys.executable, "-c", limited + "sys.exit(run_server(sys.argv[1:]))")
+    node.entry = with_open_files(512)
     node.start()
     try:
         with wait_until("it serves", node.connect) as wire:

@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 import redis
 
+from respkv.server.open_files import CLIENTS_PER_HANDSHAKE
 from respkv.server.sockets import HANDSHAKE_S
-from respkv.server.tls_port import CLIENTS_PER_HANDSHAKE
 from tests.support.certificates import Authority
 from tools.cluster.harness import HOST, ROOT, Cluster, NodeProcess, free_ports, running_cluster, wait_until
 from tools.cluster.wire import Wire, is_error, packed, wire_to

@@ -7,7 +7,7 @@ import resource
 import pytest
 
 from respkv.config.settings import Settings
-from respkv.server.open_files import clients_allowed, table_files_max
+from respkv.server.open_files import clients_allowed, connection_limits, table_files_max
 
 
 @pytest.mark.parametrize(
@@ -27,3 +27,17 @@ def test_clients_come_before_the_tables(
     settings = Settings()
     settings.maxclients = maxclients
     assert (table_files_max(settings), clients_allowed(settings)) == (table_files, clients)
+
+
+@pytest.mark.parametrize(
+    ("limit", "total", "clients"),
+    [(256, 144, 136), (1024, 640, 576), (2048, 1280, 1152), (10_240, 9472, 9344), (65_536, 48_896, 48_768)],
+)
+def test_connections_get_what_the_files_leave_and_that_is_enough_for_maxclients(
+    monkeypatch: pytest.MonkeyPatch, limit: int, total: int, clients: int
+) -> None:
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (limit, limit))
+    settings = Settings()
+    settings.maxclients = min(settings.maxclients, clients_allowed(settings))
+    assert connection_limits(settings) == (total, clients)
+    assert settings.maxclients < clients
