@@ -4,10 +4,11 @@
 groups:
   - name: respkv
     rules:
+      # Both sides count a write without a quorum. Only the first has the label cause.
       - alert: RespkvCommandsRefused
         expr: >-
-          rate(respkv_reads_refused_total[5m]) + rate(respkv_writes_refused_total[5m]) > 0
-          or rate(respkv_write_refusals_total[5m]) > 0
+          rate(respkv_write_refusals_total[5m]) > 0
+          or ignoring (cause) rate(respkv_reads_refused_total[5m]) + rate(respkv_writes_refused_total[5m]) > 0
         labels: { severity: critical }
         annotations:
           summary: Node {{ $labels.node }} refuses commands
@@ -169,7 +170,7 @@ groups:
         annotations:
           summary: A certificate of node {{ $labels.node }} expires within 14 days
           description: Renew it.
-          runbook: docs/security.md
+          runbook: docs/security.md#renew-certificates
 
       - alert: RespkvSlowClientsClosed
         expr: increase(respkv_slow_clients_closed_total[15m]) > 0

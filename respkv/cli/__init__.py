@@ -9,7 +9,7 @@
 `status_shards`     has its table and warnings about the shards of database 0
 `status_warnings`   has its warnings and notes
 `fitness_warnings`  has those about nodes that are unfit to lead, and connections that do not work
-`link_warnings`     has those about an unfinished change of the password, the secret, TLS or certificates
+`link_warnings`     has those about expiring certificates, and an unfinished change of the password, the secret or TLS
 `machine_warnings`  has those about copies that share a machine
 `directive_warnings`  has those about `hold-format`, and files that ask for a linearizable database
 `ready`             declares the command that says whether clients should be sent to a node
@@ -17,6 +17,7 @@
 `probe_target`      finds the node that the probe asks
 `probe_connection`  asks that node
 `next_restart`      runs `ready --wait`, which asks all nodes whether one more may be restarted
+`restart_risks`     judges for it what the next stop would break, and whether the node could return
 `console/`          serves a page that shows the cluster, and metrics for Prometheus
 `key`               shows where a key is stored and what each replica holds
 `top_keys`          shows the hot and the large keys

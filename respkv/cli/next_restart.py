@@ -7,11 +7,13 @@ Rule 1: Each member is asked for its own view. Gossip may still show the hints a
 Rule 2: One good round is not enough. A node that does not see the restarted one yet can leave hints on a node that was
 asked earlier in the round. So all rounds have to pass for some time.
 Rule 3: Only INFO, CLUSTER INFO and RESPKV STATUS are used, which the nodes of earlier releases answer too.
+Rule 4: Present health is not enough. The cluster must work during the stop, and the node must be able to return.
 """
 
 from __future__ import annotations
 
 import copy
+import re
 import sys
 import time
 from collections.abc import Container, Mapping, Sequence
@@ -22,10 +24,11 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from respkv.cli.output import say
+from respkv.cli.output import say, warning
 from respkv.cli.probe import NO_ANSWER, NOT_READY, READY, fields_of
 from respkv.cli.probe_connection import CommandRefusedError, NoAnswerError, PasswordRefusedError, ProbeConnection
 from respkv.cli.probe_target import Target, target_of
+from respkv.cli.restart_risks import risks_in
 from respkv.cli.status_warnings import unused_node_problems
 from respkv.client.replies import why_not_ready
 from respkv.cluster.fitness import PROBATION
@@ -40,6 +43,8 @@ STEADY_S: Final = 2.0
 REMINDER_S: Final = 10.0
 """How often a reason is printed again if only its numbers have changed."""
 CONNECTIONS_MAX: Final = 16
+_NUMBER: Final = re.compile(r"\d+|(\d+[ms])+\.")
+"""A count, or a short duration at the end of a sentence."""
 
 
 class View(NamedTuple):
@@ -62,9 +67,10 @@ class Round(NamedTuple):
     """Why some members could not be asked, by their names. They are judged by the gossip that the others have."""
     has_answer: bool = True
     """Whether the node that the options name has answered."""
+    accepted_risks: Sequence[str] = ()
 
 
-def wait_for_next_restart(options: Mapping[str, str], *, timeout_s: float) -> int:
+def wait_for_next_restart(options: Mapping[str, str], *, timeout_s: float, accepts_risks: bool) -> int:
     """Print what is awaited, and return the exit code. Checks that pass at the timeout are still confirmed."""
     deadline, passed_at = time.monotonic() + timeout_s, None
     said, remind_at = "", 0.0
@@ -72,7 +78,7 @@ def wait_for_next_restart(options: Mapping[str, str], *, timeout_s: float) -> in
         began_at = time.monotonic()
         try:
             # The file is read again, because a node creates its Unix socket only when it has started.
-            found = _ask_all(target_of(options))
+            found = _ask_all(target_of(options), accepts_risks=accepts_risks)
         except NoAnswerError as error:
             print(printable_lines(f"respkv: {error}"), file=sys.stderr, flush=True)
             return NO_ANSWER
@@ -82,6 +88,8 @@ def wait_for_next_restart(options: Mapping[str, str], *, timeout_s: float) -> in
             if began_at - passed_at >= STEADY_S + (GOSSIP_S if found.unasked else 0.0):
                 for name, reason in found.unasked.items():
                     say(printable(f"node {name} was checked by gossip, because it cannot be asked: {reason}"))
+                for risk in found.accepted_risks:
+                    say(printable(warning(risk).plain))
                 say("ready: the next node may be restarted")
                 return READY
         elif now >= deadline:
@@ -96,10 +104,10 @@ def wait_for_next_restart(options: Mapping[str, str], *, timeout_s: float) -> in
 
 
 def _words(text: str) -> list[str]:
-    return [word for word in text.split() if not word.isdecimal()]
+    return [word for word in text.split() if not _NUMBER.fullmatch(word)]
 
 
-def _ask_all(target: Target) -> Round:
+def _ask_all(target: Target, *, accepts_risks: bool) -> Round:
     """Raises RespkvError if waiting cannot help."""
     try:
         first = _view_of(target)
@@ -114,13 +122,23 @@ def _ask_all(target: Target) -> Round:
         answers = list(pool.map(partial(_view_of_peer, like=target), peers))
     unasked = {node.name: answer for node, answer in zip(peers, answers, strict=True) if isinstance(answer, str)}
     views = [first, *(answer for answer in answers if isinstance(answer, View))]
-    return Round(_obstacle_in(views, unasked=unasked), unasked)
+    return judge(views, unasked=unasked, accepts_risks=accepts_risks)
+
+
+def judge(views: Sequence[View], *, unasked: Mapping[str, str], accepts_risks: bool) -> Round:
+    """Check the present health, and then the next restart (rule 4)."""
+    if obstacle := _obstacle_in(views, unasked=unasked):
+        return Round(obstacle)
+    risks = dict.fromkeys(risk for view in views for risk in risks_in(view.status, view.fields))
+    if not accepts_risks and (avoidable := [risk.text for risk in risks if risk.is_avoidable]):
+        return Round(f"{avoidable[0]}. To restart anyway, pass --accept-risks")
+    return Round("", unasked, accepted_risks=[risk.text for risk in risks])
 
 
 def _view_of(target: Target) -> View:
     with closing(ProbeConnection(target)) as connection:
         try:
-            fields = fields_of(connection, target)
+            fields = fields_of(connection, target, "tls")
             return View(fields, msgspec.json.decode(connection.execute_command("RESPKV", "STATUS"), type=Status))
         except (ValueError, LookupError, msgspec.MsgspecError) as error:
             raise connection.strange(repr(error)) from None

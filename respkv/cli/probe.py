@@ -79,10 +79,10 @@ def _ask(options: Mapping[str, str]) -> str:
         connection.close()
 
 
-def fields_of(connection: ProbeConnection, target: Target) -> dict[str, str]:
-    """Log in, and return the fields that `why_not_ready` judges."""
+def fields_of(connection: ProbeConnection, target: Target, *sections: str) -> dict[str, str]:
+    """Log in, and return the fields that `why_not_ready` judges, and those of further sections of INFO."""
     connection.log_in()
-    fields = pairs_of(connection.execute_command("INFO", "respkv", "quorum", "sentinel"))
+    fields = pairs_of(connection.execute_command("INFO", "respkv", "quorum", "sentinel", *sections))
     if "sentinel_masters" in fields:
         raise RespkvError(f"{target} is a sentinel-port; ask a port on which the node serves data")
     if "respkv_rebuilding" not in fields:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import math
+import sys
 from dataclasses import replace
 from typing import Annotated
 
@@ -47,8 +47,14 @@ def check_ready(
         bool,
         typer.Option(
             "--wait",
-            help="Wait until the next node may be restarted: all nodes are ready, count each other for quorums, and "
-            "have caught up on writes.",
+            help="Wait until the next node may be restarted: all nodes are ready, count each other for quorums and "
+            "have caught up on writes, its stop would cost no quorum, and it could return.",
+        ),
+    ] = False,
+    accepts_risks: Annotated[
+        bool,
+        typer.Option(
+            "--accept-risks", help="With --wait: only warn if the stop would cost a quorum, or the node may not return."
         ),
     ] = False,
     timeout_s: Annotated[
@@ -70,7 +76,9 @@ def check_ready(
     given = {name: context.params[name] for name, source in sources.items() if source and source.name != "DEFAULT"}
     options = {name: str(value) for name, value in given.items() if name in OPTIONS and value is not False}
     if wait:
-        return wait_for_next_restart(options, timeout_s=math.inf if timeout_s is None else timeout_s)
-    if timeout_s is not None:
-        raise typer.BadParameter("it needs --wait", param_hint="--timeout")
+        # A larger integer may not fit into a float.
+        timeout_s = sys.maxsize if timeout_s is None else min(timeout_s, sys.maxsize)
+        return wait_for_next_restart(options, timeout_s=timeout_s, accepts_risks=accepts_risks)
+    if timeout_s is not None or accepts_risks:
+        raise typer.BadParameter("it needs --wait", param_hint="--accept-risks" if accepts_risks else "--timeout")
     return run_probe(options)

@@ -1,4 +1,4 @@
-"""What a node publishes of its process, memory, search indexes and set-aside data, for `respkv status`. Pure.
+"""What a node publishes of its process, memory, indexes, set-aside data and certificates, for `respkv status`. Pure.
 
 These figures share one value, because a node can publish only `APPLICATION_KEYS_MAX` of them.
 """
@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from respkv.cluster.published import decode_numbers
 
-MARKS_MAX: Final = 11
+MARKS_MAX: Final = 10
 """How many indexes each of the two lists names, so that the text fits into a published value."""
 SIGNIFICANT_BITS: Final = 7
 """Sizes in use are rounded down to these, so that an idle node publishes nothing new."""
@@ -46,6 +46,8 @@ class Overview(NamedTuple):
     """When the process started, by the time that the node uses now. Its clock may have been wrong back then."""
     code: str | None = None
     """COMPILED, INTERPRETED or DISABLED. None if the node publishes neither this nor its start."""
+    certificate_expires_unix_s: int = 0
+    """When the first certificate that it needs expires. 0 without TLS, and from releases up to 0.8.0."""
 
 
 def mark_of_index(place: tuple[int, bytes]) -> str:
@@ -59,20 +61,23 @@ def _rounded(size_bytes: int) -> int:
 
 
 def encode_overview(overview: Overview) -> str:
-    used, used_max, process, process_max, building, lacking, set_aside_bytes, is_redundant, started_s, code = overview
+    used, used_max, process, process_max, building, lacking, set_aside_bytes, is_redundant, *_ = overview
+    started_s, code, expires_s = overview.started_unix_s, overview.code, overview.certificate_expires_unix_s
     sizes = f"{_rounded(used)},{used_max},{_rounded(process)},{_rounded(process_max)}"
     parts = [sizes, ",".join(sorted(building)[:MARKS_MAX]), ",".join(sorted(lacking)[:MARKS_MAX])]
     set_aside = f"{min(math.ceil(set_aside_bytes / 2**20), SET_ASIDE_MIB_MAX)}{'r' if is_redundant else 'k'}"
-    parts += [set_aside if set_aside_bytes else "", f"{started_s}{code[0]}" if code else ""]
+    parts += [set_aside if set_aside_bytes else "", f"{started_s}{code[0]}" if code else "", str(expires_s or "")]
     return ";".join(parts)
 
 
 def decode_overview(text: object) -> Overview | None:
-    sizes, building, lacking, set_aside, start, *_ = f"{text};;;;".split(";")
+    sizes, building, lacking, set_aside, start, expiry, *_ = f"{text};;;;;".split(";")
     if (numbers := decode_numbers(sizes, count=4)) is None:
         return None
     used, used_max, process, process_max = numbers
     overview = Overview(used, used_max, process, process_max, _marks_in(building), _marks_in(lacking))
+    if expires := decode_numbers(expiry, count=1):
+        overview = overview._replace(certificate_expires_unix_s=expires[0])
     if found := _START.fullmatch(start):
         overview = overview._replace(started_unix_s=int(found[1]), code=_CODES.get(found[2]))
     if found := _SET_ASIDE.fullmatch(set_aside):

@@ -16,7 +16,7 @@
 `peers`         has the connections between nodes; `links` dials them, and `names` looks up their hosts.
 `link_guard`    applies a changed secret, `tls-cluster` or certificate to the open links.
 `tls`           reads certificates and encrypts connections; `tls_port` accepts them.
-`x509`          reads the expiry and the serial number of certificates.
+`x509`          reads the expiry, the serial number and the issuer of certificates.
 `disk`          writes, syncs and reads what the node wants.
 `compactions`   frees the disk space of deleted rows.
 `snapshots`     runs the child process of SAVE and BGSAVE.

@@ -46,6 +46,8 @@ class Contexts(NamedTuple):
     """Connects to other nodes."""
     loaded: dict[str, list[x509.Certificate]]
     """The node's certificates as `server` and as `client`, and those that it trusts as `ca`."""
+    expires_unix_s: int
+    """When the first of the node's certificates or of their issuers expires. 0 without TLS."""
 
     def first_to_expire(self, role: str) -> x509.Certificate | None:
         return min(self.loaded.get(role, ()), default=None)
@@ -89,11 +91,15 @@ def _expiry_text(settings: Settings, directive: str, certificate: x509.Certifica
 
 
 def _contexts(settings: Settings) -> Contexts:
+    found = _read_files(settings)
+    own = {role: chain[:1] for role, chain in found.items() if role != "ca"}
+    expiries = [x509.chain_expiry(each, found[role][1:] + found["ca"]) for role in own for each in own[role]]
     return Contexts(
         clients=_context(settings, ssl.PROTOCOL_TLS_SERVER, VERIFY_MODES[settings.tls_auth_clients]),
         nodes=_context(settings, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_REQUIRED),
         links=_context(settings, ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED),
-        loaded=_describe_files(settings),
+        loaded=found | own,
+        expires_unix_s=max(min(expiries), 1) if expiries else 0,
     )
 
 
@@ -139,13 +145,13 @@ def _context(settings: Settings, protocol: int, verify_mode: ssl.VerifyMode) -> 
     return context
 
 
-def _describe_files(settings: Settings) -> dict[str, list[x509.Certificate]]:
+def _read_files(settings: Settings) -> dict[str, list[x509.Certificate]]:
     if not settings.tls_ports() and not settings.encrypts_links:
         return {}
     settings = _with_located_files(settings)
     return {
-        "server": x509.read_file(settings.tls_cert_file)[:1],
-        "client": x509.read_file(settings.tls_client_cert_file)[:1],
+        "server": x509.read_file(settings.tls_cert_file),
+        "client": x509.read_file(settings.tls_client_cert_file),
         "ca": x509.read_file(settings.tls_ca_cert_file) + x509.read_folder(settings.tls_ca_cert_dir),
     }
 

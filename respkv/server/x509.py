@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import re
+from collections.abc import Iterable
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
@@ -26,6 +27,21 @@ class Certificate(NamedTuple):
     """In unix seconds."""
     serial: str
     """In hexadecimal, as `openssl x509 -serial` prints it."""
+    issuer: bytes
+    subject: bytes
+    """The names, in DER."""
+
+
+def chain_expiry(certificate: Certificate, issuers: Iterable[Certificate]) -> int:
+    """Return when a certificate or one of its issuers expires, in unix seconds.
+
+    A file of CAs may hold unrelated and outdated ones. So only issuers count, and of those with one name the last.
+    """
+    by_subject = {each.subject: each for each in sorted(issuers)}
+    expires_at = certificate.expires_at
+    while issuer := by_subject.pop(certificate.issuer, None):
+        certificate, expires_at = issuer, min(expires_at, issuer.expires_at)
+    return expires_at
 
 
 def certificates_in(text: bytes) -> list[Certificate]:
@@ -57,7 +73,7 @@ def read_folder(path: str) -> list[Certificate]:
 def _parse(der: bytes) -> Certificate:
     signed_part = _elements(_elements(der)[0][1])[0][1]
     fields = [content for tag, content in _elements(signed_part) if tag != _VERSION_TAG]
-    serial, _algorithm, _issuer, validity = fields[:4]
+    serial, _algorithm, issuer, validity, subject = fields[:5]
     tag, not_after = _elements(validity)[1]
     if tag == _UTC_TIME_TAG:
         not_after = (b"19" if not_after >= b"50" else b"20") + not_after
@@ -65,6 +81,8 @@ def _parse(der: bytes) -> Certificate:
     return Certificate(
         expires_at=int(expiry.timestamp()),
         serial=serial.lstrip(b"\0").hex().upper() or "0",
+        issuer=issuer,
+        subject=subject,
     )
 
 

@@ -19,7 +19,7 @@ from respkv.errors import ConfigurationError
 
 def test_the_options_and_defaults_are_the_declared_ones() -> None:
     parameters = {each.name: each for each in typer.main.get_command(app_with(["ready"])).commands["ready"].params}
-    del parameters["wait"], parameters["timeout_s"]
+    del parameters["wait"], parameters["timeout_s"], parameters["accepts_risks"]
     assert {name: (each.envvar or "", *each.opts) for name, each in parameters.items()} == OPTIONS
     assert parameters["host"].default == probe_target.LOOPBACK
     assert parameters["port"].default == int(probe_target.PORT_WITHOUT_FILE)

@@ -136,10 +136,9 @@ def test_memory_and_indexes_are_shown_as_the_nodes_publish_them(monkeypatch):
 
 def test_the_largest_overview_can_be_published():
     marks = [mark_of_index((0, b"%d" % number)) for number in range(200)]
-    assert (
-        len(encode_overview(Overview(*[2**63] * 4, marks, marks, 2**63, started_unix_s=10**12 - 1, code="compiled")))
-        <= APPLICATION_TEXT_LEN_MAX
-    )
+    times = {"started_unix_s": 10**12 - 1, "certificate_expires_unix_s": 10**12 - 1}
+    overview = Overview(*[2**63] * 4, marks, marks, 2**63, code="compiled", **times)
+    assert len(encode_overview(overview)) <= APPLICATION_TEXT_LEN_MAX
 
 
 def test_a_node_has_room_for_all_that_it_can_publish():

@@ -31,3 +31,13 @@ def test_the_rules_use_only_metrics_that_exist() -> None:
     types = dict(re.findall(r"^metric (\w+) (\w+)", offers, re.MULTILINE))
     assert set(re.findall(r"respkv_\w+", ALERTS)) - types.keys() == set()
     assert {types[name] for name in re.findall(r"(?:rate|increase)\((\w+)", ALERTS)} == {"counter"}
+
+
+def test_a_write_that_two_metrics_count_is_one_alert() -> None:
+    # `or` keeps both series unless their compared labels are the same.
+    offers = (ROOT / "tests/upgrades/offers.txt").read_text()
+    rule = ALERTS.partition("alert: RespkvCommandsRefused")[2].partition("labels:")[0]
+    labels = [
+        set(re.findall(rf"^label {name} (\w+)", offers, re.MULTILINE)) for name in re.findall(r"respkv_\w+", rule)
+    ]
+    assert set(re.findall(r"or ignoring \((\w+)\)", rule)) == set.union(*labels) - set.intersection(*labels)

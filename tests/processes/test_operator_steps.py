@@ -6,8 +6,9 @@ import json
 
 import pytest
 
+from tests.support.certificates import Authority
 from tests.support.command_line import respkv
-from tools.cluster.harness import PATIENCE_S, running_cluster, wait_until
+from tools.cluster.harness import PATIENCE_S, free_ports, running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -82,3 +83,26 @@ def test_status_warns_until_the_cluster_has_what_a_file_asks_for(tmp_path, capsy
         assert edited.ask("CONFIG", "REWRITE") == b"OK"
         assert "db2-consistency linearizable" not in conf.read_text()
         wait_until("no warning", lambda: strict()[0] == 0)
+
+
+@pytest.mark.stock("openssl")
+def test_an_expired_certificate_holds_restarts_back_until_it_is_renewed(tmp_path, capsys):
+    authority = Authority(tmp_path / "ca")
+    authority.issue("node", days=-1)
+    files = {"cert": "node.crt", "key": "node.key", "ca-cert": "ca.crt"}
+    directives = [word for kind, name in files.items() for word in (f"--tls-{kind}-file", authority.path(name))]
+    with running_cluster(tmp_path, count=1, directives=[*directives, "--tls-port", str(*free_ports(1))]) as cluster:
+
+        def run(*words):
+            return respkv(*words, "-p", cluster[0].port), capsys.readouterr().out
+
+        wait_until("status warns", lambda: "has expired" in run("status")[1])
+        wait_until("the wait fails", lambda: "has expired" in run("ready", "--wait", "--timeout", 0)[1])
+        # The CA expires first, after 30 days.
+        authority.issue("node", days=90)
+        assert cluster[0].ask("CONFIG", "SET", "tls-cert-file", authority.path("node.crt")) == b"OK"
+        wait_until("no warning", lambda: run("status", "--strict")[0] == 0)
+        (node,) = json.loads(run("status", "--json")[1])["nodes"]
+        assert 29 * 86400 < node["certificate_left_s"] <= 30 * 86400
+        code, text = run("ready", "--wait", "--timeout", "9" * 401)
+        assert (code, "[WARN] commands on database 0 fail while" in text) == (0, True)

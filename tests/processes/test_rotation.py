@@ -98,7 +98,7 @@ def authorities(tmp_path_factory: pytest.TempPathFactory) -> tuple[Authority, Au
     folder = tmp_path_factory.mktemp("authorities")
     old, new = Authority(folder / "old"), Authority(folder / "new")
     old.issue("node")
-    new.issue("node", days=9)
+    new.issue("node", days=25)
     (folder / "both.crt").write_bytes(b"".join((each.folder / "ca.crt").read_bytes() for each in (old, new)))
     return old, new, folder / "both.crt"
 
@@ -188,10 +188,10 @@ def test_config_set_changes_the_ca(tmp_path: Path, authorities: tuple[Authority,
     directives = [*files_of(old), "--tls-cluster", "yes"]
     with running_cluster(tmp_path, count=3, directives=directives) as cluster, counting(*cluster.nodes):
         first = cluster[0]
-        assert 0 < int(first.info("tls")["tls_server_cert_expires_in_seconds"]) <= 2 * 86400
+        assert 0 < int(first.info("tls")["tls_server_cert_expires_in_seconds"]) <= 20 * 86400
         # The other nodes do not trust the new CA yet.
         assert accepts(first, *as_pairs(files_of(new, trusted=both)))
-        assert int(first.info("tls")["tls_server_cert_expires_in_seconds"]) > 8 * 86400
+        assert int(first.info("tls")["tls_server_cert_expires_in_seconds"]) > 24 * 86400
         wait_until("status warns", lambda: "cannot be renewed" in warned(first))
         assert "keeping the old link" in first.log()
         set_on_all(cluster, "tls-ca-cert-file", str(both))

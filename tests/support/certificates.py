@@ -22,7 +22,7 @@ class Authority:
             "req", "-x509", *EC, "-nodes", "-subj", "/CN=CA", "-addext", usage, "-keyout", "ca.key", "-out", "ca.crt"
         )
 
-    def issue(self, name: str, *, days: int = 2, passphrase: str = "") -> None:
+    def issue(self, name: str, *, days: int = 20, passphrase: str = "") -> None:
         """Make a certificate and its key. With -1 day it has expired."""
         secrecy = ["-passout", f"pass:{passphrase}"] if passphrase else ["-nodes"]
         names = f"subjectAltName=IP:{HOST},URI:spiffe://tests/any,URI:spiffe://tests/{name}"

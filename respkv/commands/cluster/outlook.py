@@ -1,4 +1,4 @@
-"""The parts of RESPKV STATUS that show trouble before it comes: margins, memory and indexes."""
+"""The parts of RESPKV STATUS that show trouble before it comes: margins, memory, certificates and indexes."""
 
 from __future__ import annotations
 
@@ -60,6 +60,13 @@ def set_aside_in(text: object) -> SetAside | None:
 def code_in(text: object) -> str | None:
     overview = decode_overview(text)
     return None if overview is None else overview.code
+
+
+def certificate_left_s_in(text: object, *, wall_ms: int) -> int | None:
+    overview = decode_overview(text)
+    if overview is None or not overview.certificate_expires_unix_s:
+        return None
+    return max(overview.certificate_expires_unix_s - wall_ms // 1000, 0)
 
 
 def memory_in(text: object) -> Memory | None:

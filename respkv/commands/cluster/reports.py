@@ -209,6 +209,9 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     """None unless its disk is nearly full and holds such data."""
     code: str | None = None
     """`compiled`, `interpreted`, or `disabled` by RESPKV_COMPILED=no. Nodes before release 0.8.0 do not report this."""
+    certificate_left_s: int | None = None
+    """The time until its certificate or one of the issuers expires, and 0 afterwards. None without TLS. Nodes up to
+    release 0.8.0 do not report this."""
     unfit: bool = False
     """Whether it leads only where no other replica can. False while it is down."""
     problem: Problem | None = None

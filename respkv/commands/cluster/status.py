@@ -144,6 +144,7 @@ def _describe_nodes(request: Request, members: dict[NodeId, MemberView]) -> list
                 memory=outlook.memory_in(published.get(OVERVIEW)),
                 set_aside=outlook.set_aside_in(published.get(OVERVIEW)),
                 code=outlook.code_in(published.get(OVERVIEW)),
+                certificate_left_s=outlook.certificate_left_s_in(published.get(OVERVIEW), wall_ms=context.turn.wall_ms),
                 unfit=node in fitness.unfit and node not in down,
                 problem=None if problem is None else Problem(kind=problem.kind, text=problem.text),
             )

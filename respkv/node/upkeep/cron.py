@@ -198,6 +198,7 @@ class Cron:
             started_unix_s = self._turn.wall_ms / 1000 - (self._turn.now - self._started)
             if abs(started_unix_s - self._started_unix_s) >= START_DRIFT_S:
                 self._started_unix_s = max(round(started_unix_s), 0)
+            certificates = self._facts.get("certificates")
             overview = Overview(
                 used_bytes=max(self._store.used_bytes, 0),
                 used_bytes_max=self._settings.maxmemory,
@@ -209,6 +210,7 @@ class Cron:
                 is_set_aside_redundant=set_aside_bytes > 0 and self._is_redundant(),
                 started_unix_s=self._started_unix_s,
                 code=DISABLED if self._facts.get("is_compiled_code_off") else self._facts.get("code", INTERPRETED),
+                certificate_expires_unix_s=certificates.contexts.expires_unix_s if certificates else 0,
             )
             self._membership.publish(published.OVERVIEW, encode_overview(overview))
 

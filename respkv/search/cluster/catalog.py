@@ -14,7 +14,7 @@ from respkv.errors import NAME_IS_ALIAS, ClientError, NoQuorumError, Outcome, as
 from respkv.resp.writer import OK
 from respkv.search.alterations import has_added, widened
 from respkv.search.cluster.questions import Question, digest_of
-from respkv.search.definitions import Definition, parse_definition
+from respkv.search.definitions import NAME_BYTES_MAX, Definition, parse_definition
 from respkv.transport.steps import Steps
 
 Place = tuple[int, bytes]
@@ -25,7 +25,7 @@ class NoIndexError(ClientError):
     """The index does not exist. Client libraries look for different phrases, so the message has all of them."""
 
     def __init__(self, name: bytes) -> None:
-        super().__init__(f"Unknown index name: no such index, '{as_text(name)}' not found")
+        super().__init__(f"Unknown index name: no such index, '{as_text(name[:NAME_BYTES_MAX])}' not found")
 
 
 class Catalog:

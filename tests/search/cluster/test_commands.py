@@ -290,3 +290,7 @@ def test_a_node_warns_once_that_an_index_leaves_out_documents():
     assert level == "warning"
     assert text.startswith("the index 'i' of database 0 leaves out a document")
     assert "field n: Invalid numeric value" in text
+
+
+def test_the_error_for_an_unknown_index_cuts_a_long_name():
+    play(World(1), f"0 FT.INFO {'x' * 5000} -> -ERR Unknown index name: no such index, '{'x' * 256}' not found")
