@@ -3,14 +3,16 @@
 With the argument `check`, only say by the exit code whether this Python will do.
 
 Rule 1: The stamp is written last, so an interrupted run is repeated.
-Rule 2: A lock lets one process work at a time. The next one finds nothing left to do.
+Rule 2: A file lock lets one process work at a time. The next one finds nothing left to do.
 Rule 3: Nothing is downloaded unless the requirements have changed, so a checkout works offline.
+Rule 4: Every package is installed in the version that `LOCK` names, including those that only build respkv.
 """
 
 from __future__ import annotations
 
 import fcntl
 import json
+import os
 import platform
 import re
 import subprocess
@@ -25,6 +27,7 @@ from typing import Any
 ROOT = Path(__file__).resolve().parent.parent
 VENV = ROOT / ".venv"
 PYTHON = VENV / "bin" / "python"
+LOCK = ROOT / "tools" / "pins" / "respkv.txt"
 
 
 def say(text: str) -> None:
@@ -52,7 +55,7 @@ def requirements_of(project: dict[str, Any], kind: str) -> list[str]:
 
 
 def fingerprint_of(project: dict[str, Any], kind: str) -> str:
-    """Return everything that an environment depends on: parts of pyproject.toml, and the path of the checkout."""
+    """Return everything that an environment depends on: parts of pyproject.toml, the lock, and the checkout's path."""
     about = project["project"]
     parts = [
         about["requires-python"],
@@ -61,6 +64,7 @@ def fingerprint_of(project: dict[str, Any], kind: str) -> str:
         about["scripts"],
         project["build-system"],
         requirements_of(project, kind),
+        LOCK.read_text(),
     ]
     return json.dumps([str(ROOT), parts])
 
@@ -69,7 +73,9 @@ def reason_to_install(old_fingerprint: str) -> str:
     """Return why the environment is out of date. The fingerprint is empty if there was no environment."""
     if not old_fingerprint:
         return "the first start needs them"
-    return "pyproject.toml has changed" if json.dumps(str(ROOT)) in old_fingerprint else "the clone was moved or copied"
+    if json.dumps(str(ROOT)) not in old_fingerprint:
+        return "the clone was moved or copied"
+    return f"pyproject.toml or {LOCK.relative_to(ROOT)} has changed"
 
 
 def read_project() -> dict[str, Any]:
@@ -95,6 +101,16 @@ def is_usable() -> bool:
         return False
 
 
+def lock_variables() -> dict[str, str]:
+    """Return the environment variables that make pip use the lock.
+
+    The option `--constraint` would not reach the environment in which pip builds respkv. There, pip reads the first
+    variable before version 25.3, and the second since. It splits them at spaces, so the path is written as a URI.
+    """
+    names = ("PIP_CONSTRAINT", "PIP_BUILD_CONSTRAINT")
+    return {name: f"{os.environ.get(name, '')} {LOCK.as_uri()}".strip() for name in names}
+
+
 def install(requirements: list[str]) -> None:
     """Run pip. Show its output if it failed, without its warnings."""
     pip = [
@@ -108,9 +124,8 @@ def install(requirements: list[str]) -> None:
         "--disable-pip-version-check",
         "--no-warn-script-location",
     ]
-    done = subprocess.run(
-        [*pip, "--editable", f"{ROOT}[compile,console,s3]", *requirements], capture_output=True, text=True, check=False
-    )
+    command = [*pip, "--editable", f"{ROOT}[compile,console,s3]", *requirements]
+    done = subprocess.run(command, env=os.environ | lock_variables(), capture_output=True, text=True, check=False)
     if done.returncode != 0:
         lines = (done.stdout + done.stderr).splitlines()
         print("\n".join(line for line in lines if not line.startswith("WARNING")), file=sys.stderr)
@@ -119,7 +134,7 @@ def install(requirements: list[str]) -> None:
 
 
 def update(kind: str, mark: str) -> None:
-    """Bring the environment up to date. The caller holds the lock."""
+    """Bring the environment up to date. The caller holds the file lock."""
     if read_stamp(kind)[0] == mark and PYTHON.exists():
         return
     project = read_project()
@@ -134,13 +149,15 @@ def update(kind: str, mark: str) -> None:
         why = reason_to_install(read_stamp(kind)[1] if usable else "")
         say(f"installing the libraries{extra} into .venv: {why}")
         install(requirements_of(project, kind))
+        # Otherwise a return to the previous lock would find its stamp, and keep the versions that were just installed.
+        stamp_path("dev").unlink(missing_ok=True)
         say(f".venv is ready after {time.monotonic() - started:.0f} s")
     for each in ("runtime", kind):
         stamp_path(each).write_text(f"{mark}\n{fingerprint_of(project, each)}\n")
 
 
 def main() -> None:
-    """Take the lock and update. This file itself is locked, so that no lock file is left behind."""
+    """Take the file lock and update. This file itself is locked, so that no extra file is left behind."""
     if sys.argv[1:] == ["check"]:
         raise SystemExit(0 if is_supported() else 1)
     kind, mark = sys.argv[1:]

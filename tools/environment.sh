@@ -2,7 +2,7 @@
 
 # ensure_environment runtime|dev
 ensure_environment() {
-    mark="$(cksum < "$root/pyproject.toml") $root"
+    mark="$(cat "$root/pyproject.toml" "$root/tools/pins/respkv.txt" | cksum) $root"
     stamp=
     if [ -x "$root/.venv/bin/python" ] && [ -f "$root/.venv/respkv-$1.stamp" ]; then
         IFS= read -r stamp < "$root/.venv/respkv-$1.stamp" || :

@@ -3,7 +3,8 @@
 `python -m tools.programs` installs `FROM_CONDA_FORGE` into `.programs`, with micromamba, `NPM_PACKAGES` with npm,
 and `ENVIRONMENTS` with uv. With `--debian`, which is for CI, it first installs `PACKAGES` into the system. It exits
 with 1 if one of these programs stays missing. `--etcd` and `--kvrocks` install only that server, for a benchmark.
-`--pin` writes the files of `PINS` again, after a change of `ENVIRONMENTS`.
+`--pin` writes the files of `PINS` again, after a change of pyproject.toml or `ENVIRONMENTS`. `--renew` moves the lock
+of respkv's own dependencies to their newest versions.
 """
 
 from __future__ import annotations
@@ -14,10 +15,13 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 import venv
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+from tools.environment import LOCK, read_project
 
 PACKAGES = {
     "redis-cli": "redis",
@@ -100,8 +104,8 @@ ENVIRONMENTS = {
     ),
 }
 """Virtual environments, and their requirements. These libraries are large, and conflict, so they are not in `.venv`."""
-PINS = Path(__file__).with_name("pins")
-"""It has a file for each environment, with the version of every package, so that no new release can break CI."""
+PINS = LOCK.parent
+"""It has a file for respkv and for each environment, with the version of every package, so no release can break CI."""
 UV = "uv==0.13.15"
 """It installs `ENVIRONMENTS` in seconds. pip takes almost two minutes."""
 LARGE_CLIENTS = {name: SERVERS_FOLDER / name for name in ("go-redis", "jedis")}
@@ -261,9 +265,8 @@ def provide_npm_packages() -> None:
     subprocess.run(["npm", "install", *options, *packages], stdin=subprocess.DEVNULL, check=False)
 
 
-def _run_uv(environment: str, *arguments: str, requirements: str) -> bool:
+def _run_uv(folder: Path, *arguments: str, requirements: str) -> bool:
     """Empty an environment, and run `uv pip` in it with these requirements as its input. Return whether that worked."""
-    folder = SERVERS_FOLDER / environment
     venv.create(folder, clear=True, symlinks=True)
     python = str(folder / "bin" / "python")
     pip = [sys.executable, "-m", "pip", "--python", python, "install", "--quiet", "--disable-pip-version-check", UV]
@@ -280,17 +283,36 @@ def provide_environments() -> None:
     for name, libraries in ENVIRONMENTS.items():
         if not find(name):
             print(f"{name} missing: installing PyPI's {', '.join(libraries)}", flush=True)
-            if _run_uv(name, "install", "--requirements", "-", requirements=_requirements(name)):
+            if _run_uv(SERVERS_FOLDER / name, "install", "--requirements", "-", requirements=_requirements(name)):
                 _stamp(name).write_text(_requirements(name))
 
 
+def own_requirements() -> list[str]:
+    """Return what the lock covers: all that builds, runs and tests respkv."""
+    project = read_project()
+    return [
+        *project["build-system"]["requires"],
+        "editables",  # hatchling asks for it during an editable installation.
+        *project["project"]["dependencies"],
+        *(each for extra in project["project"]["optional-dependencies"].values() for each in extra),
+        *project["dependency-groups"]["dev"],
+    ]
+
+
+def _pin(path: Path, requirements: Iterable[str], *options: str) -> bool:
+    """Write a file of `PINS`, for all supported versions of Python. By default, versions that still fit are kept."""
+    command = ("compile", "-", "--universal", "--python-version", "3.11", "--no-header", "--no-annotate", *options)
+    with tempfile.TemporaryDirectory() as folder:
+        return _run_uv(Path(folder), *command, "--output-file", str(path), requirements="\n".join(requirements))
+
+
+def pin_respkv(*options: str) -> bool:
+    """Write the lock. Where possible, later versions of Python get the same versions as 3.11, which CI tests."""
+    return _pin(LOCK, own_requirements(), "--only-binary", ":all:", "--fork-strategy", "fewest", *options)
+
+
 def pin_environments() -> bool:
-    """Write the files of `PINS`, for all supported versions of Python. Versions that still fit are kept."""
-    options = ("compile", "-", "--universal", "--python-version", "3.11", "--no-header", "--no-annotate")
-    return all(
-        _run_uv(name, *options, "--output-file", str(PINS / f"{name}.txt"), requirements="\n".join(libraries))
-        for name, libraries in ENVIRONMENTS.items()
-    )
+    return all(_pin(PINS / f"{name}.txt", libraries) for name, libraries in ENVIRONMENTS.items())
 
 
 def main() -> int:
@@ -299,9 +321,12 @@ def main() -> int:
     parser.add_argument("--etcd", action="store_true", help="install only etcd, for tools/benchmark.py --linearizable")
     parser.add_argument("--kvrocks", action="store_true", help="install only Kvrocks, for tools/benchmark.py --size")
     parser.add_argument("--pin", action="store_true", help="write tools/pins again, after a change of the libraries")
+    parser.add_argument("--renew", action="store_true", help="lock the newest versions of respkv's dependencies")
     arguments = parser.parse_args()
+    if arguments.renew:
+        return 0 if pin_respkv("--upgrade") else 1
     if arguments.pin:
-        return 0 if pin_environments() else 1
+        return 0 if pin_respkv() and pin_environments() else 1
     if peers := {name: package for name, package in FOR_BENCHMARKS.items() if getattr(arguments, name)}:
         provide_servers(peers)
         return 0 if all(map(find, peers)) else 1

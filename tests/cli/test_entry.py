@@ -93,7 +93,8 @@ def test_the_launcher_says_why_it_installs_again() -> None:
     """In a moved clone it blamed pyproject.toml. No test read its messages."""
     project = tomllib.loads((environment.ROOT / "pyproject.toml").read_text())
     here = environment.fingerprint_of(project, "runtime")
-    assert environment.reason_to_install(environment.fingerprint_of(project, "dev")) == "pyproject.toml has changed"
+    changed = "pyproject.toml or tools/pins/respkv.txt has changed"
+    assert environment.reason_to_install(environment.fingerprint_of(project, "dev")) == changed
     assert environment.reason_to_install(here.replace('["/', '["/old/', 1)) == "the clone was moved or copied"
 
 

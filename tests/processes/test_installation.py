@@ -17,6 +17,7 @@ from respkv.cli.conf_files import conf_files
 from respkv.compilation import compiled_folder
 from tests.support.supervisor import ask, supervised
 from tools.cluster.harness import ROOT, free_run, wait_until
+from tools.environment import lock_variables
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster]
 
@@ -29,7 +30,7 @@ def plain_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in os.environ.copy():
         if name.startswith(("RESPKV_", "GIT_")) or name == "PYTHONPATH":
             monkeypatch.delenv(name)
-    for name, value in PIP_OPTIONS.items():
+    for name, value in (PIP_OPTIONS | lock_variables()).items():
         monkeypatch.setenv(name, value)
 
 
