@@ -37,6 +37,7 @@ FORMATS: Final = {
     6: Format(release="0.5.0", handshake=12),
     7: Format(release="0.6.0", handshake=13),
     8: Format(release="0.7.0", handshake=14),
+    9: Format(release="0.9.0", handshake=15),
 }
 NEWEST: Final = max(FORMATS)
 BASE: Final = 2
@@ -200,6 +201,17 @@ SHARDS: Final = Feature(
     8,
     "a linearizable database 0 in shards",
     "`CONFIG SET db0-consistency linearizable` or `db0-shards` while database 0 is spread. It waits for the switch",
+)
+LEDGERS: Final = Feature(
+    9,
+    "a failover without errors in a linearizable database",
+    "any command on keys of such a database",
+    until="Commands that are in flight at a failed leader get `-TIMEOUT`",
+)
+SAFE_POPS: Final = Feature(
+    9,
+    "blocking pops that lose no element in a failover",
+    "none is needed once the client's node and the leader are upgraded",
 )
 FEATURES: Final = tuple(each for each in list(globals().values()) if isinstance(each, Feature))
 """All of the above. The table in docs/reference/upgrading.md is generated from it."""
