@@ -72,6 +72,10 @@ def release_of(member: MemberView) -> Release:
     return Release(formats.FORMATS[formats.BASE].release, formats.BASE) if member.application else Release("", 0)
 
 
+def _major_and_minor(version: str) -> tuple[int, ...]:
+    return tuple(published.decode_numbers(",".join(version.split(".")[:2]), count=2) or ())
+
+
 def _name(member: MemberView) -> str:
     address = member.address
     return f"{address.node[:8]} at {host_and_port(address.host, address.port)}" if address.host else address.node[:8]
@@ -218,10 +222,12 @@ class Upgrades(formats.Features):
 
         This is for features without a format, which an earlier release reports as unusable and otherwise ignores.
         """
+        if _major_and_minor(formats.FORMATS[self.in_use].release) >= release:
+            return ""  # The format keeps earlier releases out.
         behind, holders = [], []
         for member in sorted(self._membership.members(self._cluster.turn.now), key=lambda member: member.address.node):
             version = release_of(member).version
-            if tuple(published.decode_numbers(",".join(version.split(".")[:2]), count=2) or ()) < release:
+            if _major_and_minor(version) < release:
                 behind.append(f"{_name(member)} ({f'respkv {version}' if version else 'down'})")
             if published.holds_format(member.application.get(published.UNFINISHED)):
                 holders.append(_name(member))

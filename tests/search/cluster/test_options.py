@@ -54,13 +54,20 @@ def test_skipped_documents_stay_out_until_they_are_written(database):
 
 
 def test_the_options_wait_until_all_nodes_can_parse_them():
-    scene = Scene(nodes=3)
+    scene = Scene(nodes=3, first_format=8)
     scene.pose_as_earlier_release(2)
     for option in ("NOOFFSETS", "NOFREQS", "SKIPINITIALSCAN"):
         refusal, names = scene.ask(0, f"FT.CREATE i {option} SCHEMA t TEXT", "FT._LIST")
         assert str(refusal).startswith(f"ERR {option} needs respkv 0.8.0 on all nodes, but these nodes must be")
         assert "(respkv 0.7.0)" in str(refusal)
         assert names == []
+
+
+@pytest.mark.parametrize(("first_format", "reply"), [(8, "keeps the way back open"), (9, "b'OK'")])
+def test_a_hold_refuses_the_options_only_in_a_format_that_release_0_7_0_reads(first_format, reply):
+    scene = Scene(nodes=1, first_format=first_format, directives={"hold-format": "yes"})
+    scene.run(0.5)
+    assert reply in str(scene.ask(0, "FT.CREATE i NOFREQS SCHEMA t TEXT")[0])
 
 
 def test_tag_values_are_those_of_the_present_documents(monkeypatch):
