@@ -9,6 +9,9 @@ from pathlib import Path
 import pytest
 
 from respkv import formats
+from respkv.simulation.linearizable_scenario import draw_linearizable
+from respkv.simulation.mixed_scenario import draw_mixed
+from respkv.simulation.seeds import draw
 
 PACKAGE = Path(__file__).parent.parent / "respkv"
 MAY_COMPARE = {
@@ -71,3 +74,10 @@ def test_each_format_after_the_base_is_there_for_a_feature() -> None:
     numbers = [feature.format for feature in formats.FEATURES]
     assert numbers == sorted(numbers)
     assert set(numbers) == {number for number in formats.FORMATS if number > formats.BASE}
+
+
+@pytest.mark.parametrize("draw_scenario", [draw, draw_linearizable, draw_mixed])
+def test_seeds_run_before_during_and_after_the_switch_to_the_newest_format(draw_scenario) -> None:
+    drawn = {(scenario.first_format, scenario.newest_format) for scenario in map(draw_scenario, range(100))}
+    previous, newest = formats.NEWEST - 1, formats.NEWEST
+    assert drawn >= {(previous, previous), (previous, newest), (newest, newest)}

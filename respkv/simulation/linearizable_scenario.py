@@ -18,6 +18,7 @@ from respkv.simulation.seeds import (
     HALF_AN_HOUR_MS,
     draw,
     draw_cached_ratio,
+    sometimes_before_ledgers,
     sometimes_with_backups,
     sometimes_with_gray_faults,
     with_surveys,
@@ -37,9 +38,9 @@ def draw_linearizable(seed: int, *, nodes: int | None = None, has_shards: bool =
     """`has_shards` gives the seed shards even if it has not drawn them. An ordinary seed never has any."""
     scenario = with_paging(sometimes_with_gray_faults(_draw(seed, nodes=nodes)))
     is_sharded = has_shards or random.Random(f"shards {seed}").random() < SHARDS_RATIO
-    return (
-        linearizable_with_shards(scenario, adds_node=nodes is None) if is_sharded and not scenario.clients else scenario
-    )
+    if is_sharded and not scenario.clients:
+        scenario = linearizable_with_shards(scenario, adds_node=nodes is None)
+    return sometimes_before_ledgers(scenario)
 
 
 def _draw(seed: int, *, nodes: int | None) -> Scenario:

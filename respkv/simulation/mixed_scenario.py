@@ -24,7 +24,14 @@ from respkv.simulation.features import Feature
 from respkv.simulation.paging_scenario import with_paging
 from respkv.simulation.region_scenario import KINDS, NAMES, WIDE
 from respkv.simulation.scenario import BUSY_TURN_S, STOCKED, TURN_S, Scenario
-from respkv.simulation.seeds import QUORUMS, draw_cached_ratio, with_backups, with_gray_faults, with_surveys
+from respkv.simulation.seeds import (
+    QUORUMS,
+    draw_cached_ratio,
+    sometimes_before_ledgers,
+    with_backups,
+    with_gray_faults,
+    with_surveys,
+)
 from respkv.simulation.sharded_scenario import mixed_with_shards
 
 RATIOS: Final = {
@@ -77,7 +84,8 @@ def draw_features(seed: int, *, forced: Collection[Feature] = ()) -> frozenset[F
 def draw_mixed(seed: int, *, forced: Collection[Feature] = (), without: Collection[Feature] = ()) -> Scenario:
     scenario = draw_without_stock(seed, forced=forced, without=without)
     scenario = _with_slices(scenario, random.Random(f"mixed slices {seed}"))
-    return mixed_with_shards(with_paging(_beyond_memory(scenario, random.Random(f"mixed memory {seed}"))))
+    scenario = mixed_with_shards(with_paging(_beyond_memory(scenario, random.Random(f"mixed memory {seed}"))))
+    return sometimes_before_ledgers(scenario)
 
 
 def draw_without_stock(seed: int, *, forced: Collection[Feature] = (), without: Collection[Feature] = ()) -> Scenario:

@@ -44,6 +44,7 @@ AWAY_FAULTS = ("clock", "cut", "reset", "slow-disk", "slow-link", "stop", "term"
 HALF_AN_HOUR_MS = 1_800_000
 BACKUPS_RATIO = 1 / 6
 GRAY_RATIO = 0.3
+BEFORE_LEDGERS_RATIO = 0.2
 MAJORITIES = {"replication-factor": "3", "read-quorum": "quorum", "write-quorum": "quorum"}
 
 
@@ -95,7 +96,7 @@ def draw(seed: int, *, nodes: int | None = None, forced: Collection[str] = ()) -
         rules=RULES if rng.random() < 0.15 else (),
         memtable_bytes=rng.choice((1 << 26, 1 << 15, 1 << 13)),
     )
-    return _with_features(scenario, forced)
+    return sometimes_before_ledgers(_with_features(scenario, forced))
 
 
 def _with_features(scenario: Scenario, forced: Collection[str]) -> Scenario:
@@ -380,6 +381,18 @@ def with_gray_faults(scenario: Scenario) -> Scenario:
 def sometimes_with_gray_faults(scenario: Scenario) -> Scenario:
     is_drawn = random.Random(f"gray faults {scenario.seed}").random() < GRAY_RATIO
     return with_gray_faults(scenario) if is_drawn and scenario.faults else scenario
+
+
+def sometimes_before_ledgers(scenario: Scenario) -> Scenario:
+    """Create some clusters in format 8. Either their nodes read no newer one, or a linearizable command switches it."""
+    rng, earlier = random.Random(f"before ledgers {scenario.seed}"), formats.LEDGERS.format - 1
+    has_ledgers = all(map(formats.LEDGERS.is_in, (scenario.first_format, scenario.newest_format)))
+    if not has_ledgers or rng.random() >= BEFORE_LEDGERS_RATIO:
+        return scenario
+    # The switch is a new ring, which even a healthy cluster may answer with errors.
+    if scenario.random_faults and not scenario.spared and rng.random() < 0.5:
+        return replace(scenario, first_format=earlier)
+    return replace(scenario, first_format=earlier, newest_format=earlier)
 
 
 def _with_second_database(scenario: Scenario) -> Scenario:
