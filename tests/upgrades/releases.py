@@ -18,7 +18,7 @@ FORMAT_6 = "7f6c948d"
 FORMAT_7 = "71d0f787"
 FORMAT_8 = "da8ed6e6"
 RELEASE_0_8 = "d38186d2"
-"""The second release of format 8."""
+"""The second and last release of format 8."""
 
 
 def has_commit(commit: str) -> bool:

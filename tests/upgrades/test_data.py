@@ -14,7 +14,7 @@ from respkv.storage.disk.format_file import read_format
 from tests.support.supervisor import supervised
 from tests.upgrades import contents, stored
 from tests.upgrades.contents import run
-from tests.upgrades.releases import FORMAT_1, FORMAT_2
+from tests.upgrades.releases import FORMAT_1, FORMAT_2, RELEASE_0_8
 from tools.cluster.harness import free_run, running_cluster, wait_until
 from tools.cluster.wire import wire_to
 
@@ -80,7 +80,7 @@ def check_upgrade(cluster, expected, *, has_collections):
         assert not list(node.folder.glob("*.set-aside"))
 
 
-@pytest.mark.parametrize("commit", [FORMAT_1, FORMAT_2])
+@pytest.mark.parametrize("commit", [FORMAT_1, RELEASE_0_8])
 def test_every_kind_of_data_survives_an_upgrade(release, tmp_path, commit):
     command, has_collections = release(commit), commit != FORMAT_1
     with running_cluster(tmp_path, count=len(ZONES), directives=contents.DIRECTIVES, start=False) as cluster:

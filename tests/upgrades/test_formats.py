@@ -15,7 +15,7 @@ from respkv.storage.disk.files import write_atomic
 from respkv.storage.disk.format_file import read_format, write_format
 from respkv.storage.small_files import FORMAT_NAME
 from tests.support.command_line import respkv
-from tests.upgrades.releases import FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6, FORMAT_7
+from tests.upgrades.releases import FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6, FORMAT_7, RELEASE_0_8
 from tools.cluster.harness import PATIENCE_S, NodeProcess, free_ports, running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -119,7 +119,8 @@ def test_only_nodes_that_read_its_format_join_a_cluster(tmp_path, release):
 
 
 @pytest.mark.parametrize(
-    ("commit", "number"), [(FORMAT_2, 3), (FORMAT_3, 4), (FORMAT_4, 5), (FORMAT_5, 6), (FORMAT_6, 7), (FORMAT_7, 8)]
+    ("commit", "number"),
+    [(FORMAT_2, 3), (FORMAT_3, 4), (FORMAT_4, 5), (FORMAT_5, 6), (FORMAT_6, 7), (FORMAT_7, 8), (RELEASE_0_8, 9)],
 )
 def test_a_mark_alone_keeps_the_earlier_release_out(tmp_path, release, commit, number):
     """The switch may be decided while a marked node is down."""

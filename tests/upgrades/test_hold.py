@@ -22,7 +22,7 @@ def restart(cluster, node, entry, *directives):
     cluster.wait_ready()
 
 
-def test_one_node_holds_the_format_against_both_later_releases(tmp_path, release, capsys):
+def test_one_node_holds_the_format_against_later_releases(tmp_path, release, capsys):
     oldest, last = [*release(FORMAT_7), "server"], [*release(FORMAT_8), "server"]
     user = ("ACL", "SETUSER", "ada", "on", "db=1")
     with running_cluster(tmp_path, count=2, start=False) as cluster:

@@ -49,7 +49,7 @@ def check_meanings(present, earlier, *, copies):
 
 
 @pytest.mark.parametrize("copies", [2, 1])
-def test_queries_beside_a_node_of_the_last_release(tmp_path, release, copies):
+def test_queries_beside_release_0_6_0(tmp_path, release, copies):
     directives = ("--request-timeout", "20000", "--replication-factor", str(copies))
     with running_cluster(tmp_path, count=2, directives=directives, start=False) as cluster:
         present, earlier = cluster.nodes
