@@ -34,7 +34,8 @@ BLAME_S: Final = 5.0
 """For so long after two nodes have complained about a peer, the complaint of one node is put down to that peer too."""
 CLOCK: Final = "clock"
 DISK: Final = "disk"
-"""The faults that a node reports about itself. One with a wrong clock is unfit. A stalled disk is only named."""
+"""The faults that a node reports about itself. One with a wrong clock is unfit. A stalled disk is only named, unless
+its reads hang (see `node.membership.disk_watch`)."""
 CLOCK_IGNORED: Final = "clock_ignored"
 """The fault of a node that does not use its machine's clock. It is only named: the node stays fit to lead."""
 PROBATION: Final = "probation"
@@ -71,6 +72,7 @@ class Fitness:
         """(generation, term) of the peers that have ever been unfit."""
         self._complaints: dict[NodeId, Symptom] = {}
         self._faults: dict[str, str] = {}
+        self._is_disk_hung = False
         self._reports: dict[NodeId, Report] = {}
         """The last report of each peer."""
         self._serial = 0
@@ -153,6 +155,21 @@ class Fitness:
                 del self._faults[kind]
             self._note_change()
 
+    def set_disk_hung(self, *, is_hung: bool) -> None:
+        """Say whether the `DISK` fault of this node makes it unfit."""
+        self._is_disk_hung = is_hung
+
+    def _has_disabling_fault(self) -> bool:
+        return CLOCK in self._faults or self._is_disk_hung
+
+    def is_reported_by_fit_peer(self, kind: str) -> bool:
+        """Return whether a live, fit peer reports a fault of this kind about itself."""
+        return any(
+            kind in self.faults_of(node) and node not in self.unfit and self._members[node].state is MemberState.UP
+            for node, report in self._reports.items()
+            if report.faults
+        )
+
     def faults_of(self, node: NodeId) -> Mapping[str, str]:
         """Return the faults that a member's present process has last reported about itself, by their kind."""
         if node == self._me.node:
@@ -178,7 +195,7 @@ class Fitness:
             for node in self._jury.failed_nodes():
                 self._blamed_at[node] = now
                 self._convict(node)
-            if CLOCK in self._faults:
+            if self._has_disabling_fault():
                 self._convict(self._me.node)
             probed = self._judge_links(now)
             unfit = frozenset([node for node in (self._me.node, *self._terms) if self._term_of(node) % 2])
@@ -236,6 +253,10 @@ class Fitness:
         """Whether the answer to a digest may lead to a verdict."""
         return len(self._broken_since) > 0
 
+    def accused_by(self, node: NodeId) -> frozenset[NodeId]:
+        """Return the members about which a node complains."""
+        return frozenset(self._heard.get(node, ()))
+
     def accused_by_others(self) -> frozenset[NodeId]:
         """Return the fit peers about which another fit node complains."""
         me, unfit = self._me.node, self.unfit
@@ -261,7 +282,7 @@ class Fitness:
         me, jury = self._me.node, self._jury
         is_alone = not any(peer.member.state is MemberState.UP for peer in self._peers.values())
         return (
-            CLOCK in self._faults
+            self._has_disabling_fault()
             or me in jury.failed_nodes()
             or any(each not in self.unfit and jury.may_judge(each, about=me) for each in jury.accusers.get(me, ()))
             or any(

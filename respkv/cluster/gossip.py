@@ -141,10 +141,10 @@ class Membership:
         return [self._send(node, message) for node in ([only] if only else sorted(self.links)) if node in self._peers]
 
     def awaiting_verdict(self, now: float) -> frozenset[NodeId]:
-        """Return the fit peers to which there is no link, and whose keys this node must not take over yet.
+        """Return the peers to which there is no link, and whose keys this node must not take over yet.
 
         They may still lead for all other nodes. A fit node waits only while a verdict can be expected, and an unfit one
-        until they are down.
+        until they are down. It also waits for unfit peers, because these lead keys that have no fit replica.
         """
         fitness = self.fitness
         if self._me.node not in fitness.unfit:
@@ -154,7 +154,6 @@ class Membership:
             for node, peer in self._peers.items()
             if not peer.link_open
             and peer.member.state is MemberState.SUSPECT
-            and node not in fitness.unfit
             and not peer.member.application.get(REFUSES)
         )
 

@@ -37,7 +37,7 @@ class View:
     unfit: frozenset[NodeId] = frozenset()
     """Nodes that lead a key only if no other replica can, because they have failed (see `cluster.fitness`)."""
     undecided: frozenset[NodeId] = frozenset()
-    """Fit nodes to which the link is closed. Other nodes may still see them as leaders."""
+    """Nodes to which the link is closed. Other nodes may still see them as leaders."""
     abstaining: frozenset[tuple[NodeId, int]] = frozenset()
     """Nodes, each with a linearizable database that it leads only if no other replica can."""
     ranks: frozenset[tuple[NodeId, int, int]] = frozenset()

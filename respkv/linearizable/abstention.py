@@ -10,16 +10,20 @@ Rule 2: No node abstains while a live node runs a release that ignores abstentio
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Final
 
 from respkv.background.local_node import LocalNode
-from respkv.cluster.published import ABSTAINS, FORMAT, REFUSES, decode_groups, encode_groups
+from respkv.cluster.published import ABSTAINS, FORMAT, REFUSES, decode_groups, encode_groups, reached_by
 from respkv.databases import name_of_group
 from respkv.ids import NodeId
 
 LAGGING: Final = "it lacks part of a large collection"
 WRONG_CLOCK: Final = "its clock is wrong"
+CUT_OFF: Final = "it reaches no majority of the replicas"
+CUT_OFF_S: Final = 0.5
+"""How long this node must be cut off before it abstains. If the fault is not its own, its peers notice it meanwhile."""
 
 
 class Abstention:
@@ -32,6 +36,7 @@ class Abstention:
         self._value = local.membership.application_value
         self._announce = announce
         self.reasons: set[str] = set()
+        self._cut_off_since = math.inf
 
     def is_willing(self, node: NodeId) -> bool:
         """Return whether another replica would lead if this node abstained."""
@@ -46,6 +51,32 @@ class Abstention:
         return not any(
             self._value(node, FORMAT) is not None and self._value(node, ABSTAINS) is None
             for node in self._local.live.usable()
+        )
+
+    def follow_majority(self) -> None:
+        """Abstain while this node reaches no majority, but a replica that it reaches does.
+
+        A node that has only lost the other regions never becomes unfit, because its own region still hears it.
+        """
+        now = self._local.turn.now
+        self._cut_off_since = min(self._cut_off_since, now) if self._is_cut_off_alone() else math.inf
+        applies = now >= self._cut_off_since + CUT_OFF_S
+        if applies != (CUT_OFF in self.reasons):
+            self.follow(CUT_OFF, applies=applies)
+
+    def _is_cut_off_alone(self) -> bool:
+        table, membership = self._local.table, self._local.membership
+        if not table.has_regions or self._group not in table.ring.deciding:
+            return False
+        replicas = table.primaries(table.ring.layout.first(self._group))
+        prompt = [node for node in replicas if node in table.reachable and node not in table.suspects]
+        half = len(replicas) // 2
+        if self._local.me not in replicas or len(prompt) > half:
+            return False
+        return any(
+            len(reached_by([node], replicas, membership=membership) - membership.fitness.accused_by(node)) > half
+            for node in prompt
+            if node != self._local.me
         )
 
     def follow(self, reason: str, *, applies: bool) -> None:

@@ -169,6 +169,7 @@ class _Leadership:
         is_clock_wrong = self._coordinator.writes.is_clock_wrong
         if is_clock_wrong or has_abstentions or self._abstention.reasons:
             self._abstention.follow(WRONG_CLOCK, applies=is_clock_wrong)
+        self._abstention.follow_majority()
         if self._is_busy:
             return
         if (self.proposer.ballot or self._open is not None) and (not self._leads() or self._is_outbid()):

@@ -86,6 +86,9 @@ class Hold:
 class Disk:
     """The log, tables and small files of one node."""
 
+    _stalled_loads: list[tuple[int, int, list[RowKey]]] | None = None
+    """(incarnation, token, keys) of the loads that wait for `resume_loads`. None while loads work."""
+
     def __init__(
         self,
         scenario: Scenario,
@@ -345,7 +348,19 @@ class Disk:
         return True
 
     def _load(self, token: int, keys: list[RowKey]) -> None:
-        self._report((turns.LOADED, token, self.get_many(keys)))
+        if self._stalled_loads is not None:
+            self._stalled_loads.append((self._incarnation, token, keys))
+        else:
+            self._report((turns.LOADED, token, self.get_many(keys)))
+
+    def stall_loads(self) -> None:
+        self._stalled_loads = []
+
+    def resume_loads(self) -> None:
+        stalled, self._stalled_loads = self._stalled_loads or [], None
+        for incarnation, token, keys in stalled:
+            if incarnation == self._incarnation:
+                self._later(self.read_s, self._load, token, keys)
 
     def scan(self, partition: int, *, first_hash: int, rows_max: int) -> tuple[list[tuple[bytes, bytes]], int | None]:
         """Answer like `Tables.scan`."""

@@ -2,7 +2,8 @@
 
 - one connection: it is black-holed until it is dialled again or permanently, or it is refused.
 - the network: the cluster port drops or refuses, the node cannot dial, 30 % of its packets are lost, or a pair, the
-  node or its region is partitioned. A lost packet stalls its connection for 0.2 s, and each further loss doubles that.
+  node or its region is partitioned, or the node loses the other regions. A lost packet stalls its connection for 0.2 s,
+  and each further loss doubles that.
 - the process: it dies, hangs, pauses for 0.3 to 1.5 s, runs a tenth of the time, flaps (also around the end of its
   probation), or has a long turn with or without heartbeats.
 - the machine: a sync of the log stalls, or the clock jumps by an hour or two days, on one node or on all.
@@ -169,6 +170,13 @@ class GrayFault:
         """The victim's region is cut off from the others, in one direction or both."""
         pairs, region = self._world.network.wide_pairs, self._victim.region
         there, back = pairs(source=region), pairs(target=region)
+        self._cut(self._rng.choice((there + back, there, back)))
+
+    def lost_regions(self) -> None:
+        """Only the victim is cut off from the other regions, in one direction or both."""
+        far = {each.index for each in self._world.processes if each.region != self._victim.region}
+        there = [pair for pair in self._all_outward if pair[1] in far]
+        back = [pair for pair in self._all_inward if pair[0] in far]
         self._cut(self._rng.choice((there + back, there, back)))
 
     def _cut(self, pairs: Pairs) -> None:

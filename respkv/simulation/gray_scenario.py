@@ -69,12 +69,16 @@ PROMISES: Final = {
     # Nodes move their times in different rounds. After a jump of days, the last one closes its links.
     "all-clocks": replace(_HARMLESS, seconds=_OF_A_CLOCK.seconds, suspects=None),
     "split-regions": replace(_HARMLESS, seconds=4.0, pause_s=math.inf),
+    # It stays fit, and gives up only the linearizable database.
+    "lost-regions": replace(_HARMLESS, seconds=6.0, pause_s=3.0),
 }
 """By the name of the fault in `GrayFault`."""
 NODES: Final = (*[3] * 12, 4, 4, 4, 5, 5, 6, 7)
 REGIONS: Final = ("eu eu eu us", "eu eu eu us us", "eu eu eu us asia")
 SPLIT_REGIONS: Final = ("eu eu eu us us", "eu eu eu us us", "eu eu eu us us us")
 """The victim is in the first region. A node that is alone in its region cannot be told from the link to it."""
+OF_REGIONS: Final = {"split-regions": SPLIT_REGIONS, "lost-regions": ("eu eu eu us us us",)}
+"""The regions for the faults that need several."""
 
 
 def gray_scenario(fault: str, *, is_strict: bool = True, **fields: Any) -> Scenario:
@@ -104,8 +108,8 @@ def draw_gray(seed: int, *, nodes: int | None = None, fault: str = "") -> Scenar
     if scenario.gray == "none":
         # A busy machine slows all nodes down.
         scenario = replace(scenario, turn_s=rng.choice((TURN_S, BUSY_TURN_S, (0.002, 0.02))))
-    if scenario.gray == "split-regions" or (rng.random() < 0.1 and nodes is None):
-        regions = tuple(rng.choice(SPLIT_REGIONS if scenario.gray == "split-regions" else REGIONS).split())
+    if scenario.gray in OF_REGIONS or (rng.random() < 0.1 and nodes is None):
+        regions = tuple(rng.choice(OF_REGIONS.get(scenario.gray, REGIONS)).split())
         scenario = replace(scenario, regions=regions, nodes=len(regions), round_trip_s=rng.choice((0.02, 0.04, 0.08)))
     elif nodes is not None:
         scenario = replace(scenario, nodes=nodes)

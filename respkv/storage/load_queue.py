@@ -175,6 +175,14 @@ class LoadQueue:
     def _can_run_first(self) -> bool:
         return len(self._queue) > 0 and not self._queue[0].is_loading and not self.needs_sections(self._queue[0].keys)
 
+    def oldest_load(self) -> int:
+        """Return the token of the oldest load that has begun and not finished, or 0."""
+        return next(iter(self._loading), 0)
+
+    def first_key_of(self, token: int) -> tuple[int, bytes]:
+        """Return the first (partition, key) of a load that has not finished."""
+        return self._loading[token][1][0]
+
     def awaits_room(self) -> bool:
         """Whether loads are held back while memory is crowded."""
         return self._is_crowded and len(self._held) > 0

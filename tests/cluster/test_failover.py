@@ -6,8 +6,9 @@ import pytest
 
 from respkv.cluster.messages import Deltas, Report, encode
 from respkv.node.membership.probation import PROBATION_MIN_S
-from respkv.simulation.gray_scenario import EARLIER_FORMAT, PROMISES, gray_scenario
+from respkv.simulation.gray_scenario import EARLIER_FORMAT, OF_REGIONS, PROMISES, gray_scenario
 from respkv.simulation.verdict import play
+from respkv.storage import store_loading
 from respkv.transport import frames
 from tests.simulation.scene import Scene, both_ways
 
@@ -41,7 +42,7 @@ def increments(scene, key, indexes, *, rounds):
 @pytest.mark.slow_cases
 @pytest.mark.parametrize("fault", sorted(PROMISES))
 def test_healthy_nodes_serve_during_a_fault(fault):
-    regions = ("eu", "eu", "eu", "us", "us") if fault == "split-regions" else ()
+    regions = tuple(OF_REGIONS[fault][0].split()) if fault in OF_REGIONS else ()
     assert play(gray_scenario(fault, regions=regions, nodes=len(regions) or 3)).violations == []
 
 
@@ -203,3 +204,70 @@ def test_short_stalls_make_a_node_unfit_unless_they_follow_long_work(was_busy):
         scene.process(0).stop(0.45)
         scene.run(0.47)
     assert unfit(scene, 1) == (set() if was_busy else {0})
+
+
+@pytest.mark.slow
+def test_a_healthy_replica_ends_its_probation_if_the_others_lose_their_link():
+    scene = strict_scene(nodes=5)
+    key = scene.key_of(primary=0)
+    first, second, third = scene.replicas(key, "")
+    scene.process(third).stop(1.2)
+    scene.run(2.5)
+    assert unfit(scene, first) == {third}
+    scene.cut(*both_ways(first, second))
+    scene.run(1.5)
+    assert sorted(increments(scene, key, (first, second), rounds=10)) == list(range(1, 21))
+
+
+@pytest.mark.slow
+def test_a_key_has_one_leader_while_all_its_replicas_are_unfit():
+    scene = strict_scene(nodes=5)
+    key = scene.key_of(primary=0)
+    first, second, third = replicas = scene.replicas(key, "")
+    scene.cut(*both_ways(first, second), *both_ways(third, min({*range(5)} - {*replicas})))
+    scene.run(6.0)
+    assert unfit(scene, third) >= {*replicas}
+    numbers = increments(scene, key, (first, second), rounds=10)
+    assert len(set(numbers)) == len(numbers) >= 10
+
+
+def scene_with_keys_on_disk(count):
+    """Return a cluster, and counters that node 0 leads and that no node has in memory."""
+    scene = Scene(directives={"maxmemory": "2000"}, memtable_bytes=1 << 9, look_s=0.02)
+    tag = scene.key_of(primary=0)
+    keys = [f"{{{tag}}}{number}" for number in range(count + 60)]
+    for key in keys:
+        assert scene.ask(0, f"SET {key} 1") == [b"OK"]
+    scene.run(2.0)
+    cold = [
+        key for key in keys if all(store_loading.cold(node.store, [key.encode()]) for _, node in scene.world.nodes())
+    ]
+    assert len(cold) >= count
+    return scene, cold[:count]
+
+
+@pytest.mark.slow
+def test_a_node_does_not_lead_while_its_reads_hang():
+    scene, keys = scene_with_keys_on_disk(3)
+    scene.process(0).disk.stall_loads()
+    scene.send(1, f"INCR {keys[0]}")
+    scene.wait_until(lambda: unfit(scene, 1) == {0}, within_s=5.0, step_s=0.1)
+    assert scene.node(1).membership.fitness.problem_of(scene.process(0).me).kind == "disk"
+    assert scene.ask(1, f"INCR {keys[1]}") == [2]
+    scene.run(PROBATION_MIN_S + 1.0)
+    assert scene.ask(2, f"INCR {keys[2]}") == [2]
+    assert scene.node(1).membership.fitness.failovers_total == 1
+    scene.process(0).disk.resume_loads()
+    scene.wait_until(lambda: not unfit(scene, 1), within_s=PROBATION_MIN_S + 1.0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("indexes", "read_s"), [((0,), 1.5), ((0, 1, 2), 7.0)])
+def test_slow_disks_cause_no_failover(indexes, read_s):
+    scene, keys = scene_with_keys_on_disk(10)
+    for index in indexes:
+        scene.process(index).disk.read_s = (read_s, read_s)
+    for key in keys:
+        scene.send(1, f"INCR {key}")
+        scene.run(1.0)
+    assert [node.membership.fitness.failovers_total for _, node in scene.world.nodes()] == [0, 0, 0]

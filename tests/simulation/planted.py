@@ -372,6 +372,16 @@ SCENES: dict[str, Callable[[], None]] = {
     "cut of one region": test_moments.test_a_restore_has_the_writes_of_both_sides_of_a_cut,
     "start ignores notes": test_moments.test_a_write_after_a_restart_with_a_slow_clock_is_in_no_earlier_moment,
     # Gray failures.
+    "leader without other regions stays": partial(
+        test_failover.test_healthy_nodes_serve_during_a_fault, "lost-regions"
+    ),
+    "hung reads go unnoticed": test_failover.test_a_node_does_not_lead_while_its_reads_hang,
+    "busy disk counts as hung": partial(test_failover.test_slow_disks_cause_no_failover, (0,), 1.5),
+    "shared disk stall convicts": partial(test_failover.test_slow_disks_cause_no_failover, (0, 1, 2), 7.0),
+    "only healthy replica stays on probation": (
+        test_failover.test_a_healthy_replica_ends_its_probation_if_the_others_lose_their_link
+    ),
+    "unfit leader is replaced without a link": test_failover.test_a_key_has_one_leader_while_all_its_replicas_are_unfit,
     "any frame proves health": partial(test_failover.test_healthy_nodes_serve_during_a_fault, "blocked-link-in"),
     "dead connection is kept": test_failover.test_a_dead_connection_is_dialled_again,
     "slowness is no complaint": partial(test_failover.test_healthy_nodes_serve_during_a_fault, "crawling"),

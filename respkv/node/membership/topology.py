@@ -10,7 +10,8 @@ leading, tells all others before it sends commands to the new leaders. Otherwise
 commands of a pipeline back to the former one, and run later ones before them.
 Rule 4: Ranks count only while all live nodes read them. Otherwise a database would have two leaders.
 Rule 5: When a link closes, this node does not take the peer's keys over at once, because the peer may still lead them
-for all other nodes. Their commands wait until the peer is unfit or linked again, or no verdict can be expected.
+for all other nodes. Their commands wait until the peer is unfit or linked again, or no verdict can be expected. If
+this node is unfit itself, they wait until the peer is linked again or down.
 """
 
 from __future__ import annotations

@@ -10,9 +10,11 @@ from respkv.cluster.gossip import Membership
 from respkv.cluster.liveness import Liveness
 from respkv.cluster.verdicts import Jury
 from respkv.leader.executor import Executor
+from respkv.linearizable.abstention import Abstention
 from respkv.node.membership import probation
 from respkv.node.membership.handover import Handover
 from respkv.node.membership.topology import Topology
+from respkv.storage.load_queue import LoadQueue
 from tests.simulation.bug import Patch, bug
 
 
@@ -115,3 +117,44 @@ def busy_is_ignored() -> list[Patch]:
 def verdicts_beside_an_earlier_release() -> list[Patch]:
     """Verdicts count although a live node ignores them."""
     return [(Fitness, "is_understood", lambda self: True)]
+
+
+@bug("leader without other regions stays")
+def leader_without_other_regions_stays() -> list[Patch]:
+    """A replica leads a linearizable database although only the other replicas reach a majority."""
+    return [(Abstention, "follow_majority", lambda self: None)]
+
+
+@bug("hung reads go unnoticed")
+def hung_reads_go_unnoticed() -> list[Patch]:
+    """A node goes on leading while its disk finishes no load."""
+    return [(LoadQueue, "oldest_load", lambda self: 0)]
+
+
+@bug("busy disk counts as hung")
+def busy_disk_counts_as_hung() -> list[Patch]:
+    """A disk counts as hung while there is always a load, although each one finishes."""
+    oldest_load, first_key_of = LoadQueue.oldest_load, LoadQueue.first_key_of
+    return [
+        (LoadQueue, "oldest_load", lambda self: min(oldest_load(self), 1)),
+        (LoadQueue, "first_key_of", lambda self, token: first_key_of(self, oldest_load(self))),
+    ]
+
+
+@bug("shared disk stall convicts")
+def shared_disk_stall_convicts() -> list[Patch]:
+    """A node with a stalled disk becomes unfit although the disks of its peers are no better."""
+    return [(Fitness, "is_reported_by_fit_peer", lambda self, kind: False)]
+
+
+@bug("only healthy replica stays on probation")
+def only_healthy_replica_stays_on_probation() -> list[Patch]:
+    """A fit peer keeps a node on probation, even if that peer has no copy of its keys."""
+    return [(probation.Probation, "_is_needed", lambda self: not self._fitness.has_fit_peer())]
+
+
+@bug("unfit leader is replaced without a link")
+def unfit_leader_is_replaced_without_a_link() -> list[Patch]:
+    """An unfit replica leads as soon as it has no link to the unfit one before it."""
+    awaiting = Membership.awaiting_verdict
+    return [(Membership, "awaiting_verdict", lambda self, now: awaiting(self, now) - self.fitness.unfit)]
