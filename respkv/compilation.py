@@ -59,7 +59,7 @@ _HOT_BY_PACKAGE: Final = {
     "regions": "entrance",
     "coordinator": "routes route_table tallies batches request_stats rpc comparisons confirmations deadlines "
     "fallbacks replica reads writes operations read_repairs coordinator relay",
-    "consensus": "ballots proposer acceptor rounds leaders",
+    "consensus": "ledgers ballots proposer acceptor rounds leaders",
     "background": "rows loop_share",
     "repair.hints": "checkpoints handoff",
     "repair.rebuilding": "rebuild",
@@ -70,12 +70,12 @@ _HOT_BY_PACKAGE: Final = {
     "keyspace": "host strings hashes copying keyspace key_changes undo events limits resets endings room usage sample "
     "rules losses actor field_values document_texts",
     "search.cluster": "documents slices local_index indexes coverage server queries",
-    "linearizable": "leadership majority_read",
+    "linearizable": "kept_replies leadership majority_read",
     "leader": "host reservations script_cache jobs summaries batching runner executor notifications takeovers "
     "internal_names wait_list offers blocked waking",
-    "engine": "spec modes client context forwarding catching_up table uses effects monitor pause",
-    "engine.plans": "own_copies cross_partition probes blocking script_thread script transaction",
-    "commands": "hashes hash_fields lists sets internal transactions",
+    "engine": "spec modes client context retries forwarding catching_up table uses effects monitor pause",
+    "engine.plans": "own_copies cross_partition probes blocking pops script_thread script transaction",
+    "commands": "hashes hash_fields lists sets internal pops transactions",
     "commands.documents": "drafts basic",
     "commands.keys": "partition_walk pages basic",
     "commands.scripting": "scripts pipelines",

@@ -8,7 +8,7 @@ By type: `strings`, `hashes`, `lists`, `sets`, `sorted_sets` and `streams`.
 `documents` has the commands on JSON documents, and `search` those on indexes.
 `keys` has the commands for keys of any type.
 By subject: `scripting`, `transactions`, `pubsub`, `connection`, `server` and `cluster`.
-`internal` has the commands that only nodes send to the leaders of keys.
+`internal` has the commands that only nodes send to the leaders of keys, and `pops` those for blocking pops.
 `legacy` has what earlier releases offered.
 `shared` has what several of them use.
 """

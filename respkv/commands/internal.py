@@ -51,6 +51,7 @@ from respkv.leader.internal_names import (
     BARRIER,
     BUSY,
     BUSY_FUNCTION,
+    CLOSE,
     COPY,
     DOCUMENT,
     EXCERPT,
@@ -84,6 +85,7 @@ from respkv.leader.internal_names import (
     VERSIONS,
     WAIT,
     WITH_CALLS,
+    WITH_KEYS,
 )
 from respkv.leader.key_names import NotListedError
 from respkv.leader.notifications import NO_EVENT, KeyEvents
@@ -391,8 +393,9 @@ def versions(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 @internal(BARRIER, flags="readonly")
+@internal(CLOSE, flags="readonly")
 def barrier(_: Keyspace, __: list[bytes]) -> bytes:
-    """Do nothing. `linearizable.leadership` proposes a write for it, even if that is empty."""
+    """Do nothing. `linearizable.leadership` proposes a write for it, even if that is empty, and answers CLOSE."""
     return OK
 
 
@@ -549,7 +552,19 @@ def inside(db: Keyspace, words: list[bytes]) -> bytes:
     return _run(db, words[2:])
 
 
-@internal(RELEASE)
+@internal(WITH_KEYS, keys=KeyPositions(find=_keys_behind_name))
+def with_keys(db: Keyspace, words: list[bytes]) -> bytes:
+    """Run the command behind the name."""
+    return _run(db, words[1:])
+
+
+def _further_keys_of_release(words: list[bytes]) -> list[bytes]:
+    if len(words) < 4 or words[3] != WITH_KEYS:
+        return []
+    return [key for key in dict.fromkeys(_keys_behind_name(words[3:])) if key != words[1]]
+
+
+@internal(RELEASE, keys=KeyPositions(1, 1, 1, find=_further_keys_of_release))
 def release(db: Keyspace, words: list[bytes]) -> bytes:
     """Run a command on a reserved key, and end the reservation or the wait with this token (see `leader.blocked`)."""
     if len(words) > 3:

@@ -14,8 +14,9 @@ from respkv.datatypes.kinds.lists import LIST_KIND
 from respkv.datatypes.types.lists import List
 from respkv.engine.context import Request
 from respkv.engine.declare import key_command, write_command
-from respkv.engine.plans.blocking import block_on_move, parse_pop, parse_timeout, pop_across
+from respkv.engine.plans.blocking import parse_timeout
 from respkv.engine.plans.cross_partition import move_across
+from respkv.engine.plans.pops import block_on_move, parse_pop, pop_across
 from respkv.engine.plans.scratch import check_words
 from respkv.engine.spec import BOTH, EITHER, WRITE, Command
 from respkv.errors import ArgumentCountError, ClientError

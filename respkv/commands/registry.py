@@ -33,6 +33,7 @@ MODULES: Final = (
     "strings.hyperloglogs",
     "server.info",
     "internal",
+    "pops",
     "keys.basic",
     "keys.scan",
     "server.latency",

@@ -7,6 +7,7 @@ read repair, anti-entropy and copying treat these databases like all others.
 
 `ballots`   the two hidden records of a group: its promise and its proposal
 `proposer`  what a leader asks of the replicas, and what it concludes from their answers
+`ledgers`   the replies that each proposal carries, so that they survive the leader; `tickets` has their formats
 `messages`  the questions and answers between them
 `acceptor`  what a replica answers
 `rounds`    brings a request to the replicas, and waits for a majority

@@ -3,7 +3,7 @@
 They are stored, compared and copied like keys, and of two the greater one wins.
 
     promise   the highest ballot that a replica has heard of, and the node that it belongs to
-    proposal  a ballot, a stamp, the last write that was decided, and the write that is proposed
+    proposal  a ballot, a stamp, the last write that was decided, the write that is proposed, and `ledgers`
 
 A ballot is a version: a stamp and an actor. A proposal has the form of a string whose expiry was removed. Its ballot is
 the version and its stamp is that of the expiry, so proposals are ordered by ballot, and then by stamp.
@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from respkv.consensus.tickets import Ledger, ProposalBody
 from respkv.databases import hidden_key
 from respkv.ids import NodeId
 from respkv.transport import codec
@@ -27,7 +28,7 @@ Write = list[bytes]
 NO_BALLOT: Final = b""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = codec.decoder(tuple[list[bytes], list[bytes]])
+_decode: Final = codec.decoder(ProposalBody)
 
 
 class Kind(enum.IntEnum):
@@ -79,15 +80,20 @@ def node_of(promise: bytes) -> NodeId:
     return promise[HEADER_BYTES:].decode("ascii", "replace")
 
 
-def new_proposal(ballot: bytes, stamp: int, proposal: Proposal) -> bytes:
-    record = records.string(_encode(proposal), stamp=stamp, actor=ballot[ACTOR_AT:], expire_at_ms=FOREVER)
+def new_proposal(ballot: bytes, stamp: int, proposal: Proposal, ledgers: dict[NodeId, Ledger]) -> bytes:
+    body = _encode((proposal.decided, proposal.proposed, ledgers) if ledgers else proposal)
+    record = records.string(body, stamp=stamp, actor=ballot[ACTOR_AT:], expire_at_ms=FOREVER)
     return ballot + record[VERSION_BYTES:]
 
 
 def both_writes(record: bytes) -> tuple[Write, Write]:
     """Return the decided and the proposed write of a proposal. This is faster than `writes_in`."""
-    writes: tuple[Write, Write] = _decode(record[EXPIRING_HEADER_BYTES:])
-    return writes
+    body = _decode(record[EXPIRING_HEADER_BYTES:])
+    return body.decided, body.proposed
+
+
+def ledgers_in(record: bytes) -> dict[NodeId, Ledger]:
+    return _decode(record[EXPIRING_HEADER_BYTES:]).ledgers if record else {}
 
 
 def writes_in(record: bytes) -> Proposal:

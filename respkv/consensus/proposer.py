@@ -27,11 +27,14 @@ from respkv.consensus.ballots import (
     Request,
     Write,
     ballot_of,
+    ledgers_in,
     new_promise,
     new_proposal,
     writes_in,
 )
+from respkv.consensus.ledgers import Ledgers
 from respkv.ids import NodeId
+from respkv.transport.bounds import bytes_in
 from respkv.versions.clock import HybridClock
 from respkv.versions.records import newest_stamp_of, stamp_of, stamped
 
@@ -60,11 +63,17 @@ class Proposer:
         self.known: set[bytes] = set()
         """Some of the keys of which the store has all decided writes (rule 3)."""
         self._known_bytes = 0
+        self.ledgers = Ledgers({})
+        """Valid while this node has its ballot. Each proposal carries them."""
 
     @property
     def is_at_rest(self) -> bool:
         """Whether its last proposal names no key. Until then, the last write may be in no store but its own."""
         return not self._last.decided and not self._last.proposed
+
+    def carried_bytes(self) -> int:
+        """Return the length of the last write, which the next proposal carries."""
+        return bytes_in(self._last.proposed)
 
     def take_over(self, highest_seen: bytes) -> Learning:
         """Get a ballot above one that this node has seen, and finish what earlier leaders may have decided."""
@@ -75,7 +84,7 @@ class Proposer:
         yield Request(Kind.CANVASS, promise)
         highest = max((yield Request(Kind.PROMISE, promise)))
         clock.absorb(newest_stamp_of(highest))
-        found = writes_in(highest)
+        found, self.ledgers = writes_in(highest), Ledgers(ledgers_in(highest))
         yield found.decided
         yield from self._decide(ballot_of(promise), found)
         self._promise, self.ballot = promise, ballot_of(promise)
@@ -88,7 +97,7 @@ class Proposer:
     def _decide(self, ballot: bytes, proposal: Proposal) -> Learning:
         assert not self._is_proposing, "rule 5: no write builds on one of unknown fate"
         self._is_proposing = True
-        yield Request(Kind.PROPOSE, new_proposal(ballot, self._clock.next(), proposal))
+        yield Request(Kind.PROPOSE, new_proposal(ballot, self._clock.next(), proposal, self.ledgers.by_origin))
         self._last, self._is_proposing = proposal, False
         yield proposal.proposed
 
@@ -111,7 +120,7 @@ class Proposer:
 
     def give_up(self) -> None:
         self._promise, self.ballot, self._last = b"", NO_BALLOT, Proposal([], [])
-        self._is_proposing = False
+        self._is_proposing, self.ledgers = False, Ledgers({})
         self._forget_keys()
 
     def _forget_keys(self) -> None:

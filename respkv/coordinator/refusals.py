@@ -19,6 +19,8 @@ _CODES: Final = ("NOQUORUM", "BUSY", "OOM", "CLOCKSKEW", "TOOMANYSIBLINGS", "MOV
 _PREFIXES: Final = tuple(f"-{code} ".encode() for code in _CODES)
 _WORDS: Final = re.compile("|".join("[;,]" + re.escape(outcome.words[1:]) for outcome in NO_EFFECT).encode())
 _ALL_OR_NONE: Final = Outcome.ALL_OR_NONE.words.encode()
+_LATE: Final = Outcome.LEADER_DID_NOTHING.phrase.encode()
+_CARRIED_OUT: Final = Outcome.COMMAND_CARRIED_OUT.phrase.encode()
 _IN_PART: Final = b"-TIMEOUT " + Outcome.IN_PART.words.encode()
 _CAUSES: Final = r"(?:got \d+|stored it|did not answer) in time|reaches no other node"
 """Matches the errors that state no outcome, such as the timeout of a read."""
@@ -42,6 +44,18 @@ def denies_effect(reply: bytes) -> bool:
 def may_have_effect(error: bytes) -> bool:
     """Return whether a single command that has failed may take effect nevertheless."""
     return error.startswith(b"-TIMEOUT") and not denies_effect(error)
+
+
+def is_late(reply: bytes) -> bool:
+    """Return whether a leader has dropped a command without running it, because its time was up."""
+    return reply.startswith(b"-TIMEOUT") and _LATE in reply
+
+
+def blames_cluster(reply: bytes) -> bool:
+    """Return whether a command has failed because a leader or a quorum was missing, so that another try may succeed."""
+    if reply.startswith(b"-NOQUORUM"):
+        return is_from_respkv(reply)
+    return is_late(reply) or (may_have_effect(reply) and is_from_respkv(reply) and _CARRIED_OUT not in reply)
 
 
 def promises_all_or_none(error: bytes) -> bool:

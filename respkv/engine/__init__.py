@@ -16,6 +16,7 @@
 `archiving`      is what the node knows about its archive.
 `snapshots`      is the state of SAVE and BGSAVE, and `syncs` that of SYNC.
 `forwarding`     brings commands to the leaders of their keys.
+`forwarded`      is the RPC for that, and `retries` repeats commands after a failover, where that is safe.
 `effects`        tells which of these commands may have changed keys.
 `catching_up`    lets another replica run commands while their leader gets a large collection.
 `plans`          are the ways to run a command that needs more than one step on one leader.

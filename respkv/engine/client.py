@@ -48,6 +48,37 @@ class Credentials(NamedTuple):
     certificate_names: tuple[bytes, ...] = ()
 
 
+class Pipeline:
+    """Tells whether a connection has sent a write behind a pending read, which must then not be repeated."""
+
+    __slots__ = ("_any_written_at", "_count", "_written_at", "has_reads")
+
+    def __init__(self) -> None:
+        self._count = self._any_written_at = 0
+        self._written_at: dict[bytes, int] = {}
+        self.has_reads = False
+
+    def add(self, keys: list[bytes] | None, *, is_write: bool) -> int:
+        """Note a command that goes to a leader, and return its number. None stands for unknown keys."""
+        self._count += 1
+        if not is_write:
+            self.has_reads = True
+        elif self.has_reads and keys is None:
+            self._any_written_at = self._count
+        elif self.has_reads and keys is not None:
+            for key in keys:
+                self._written_at[key] = self._count
+        return self._count
+
+    def writes_behind(self, number: int, keys: list[bytes]) -> bool:
+        return self._any_written_at > number or any(self._written_at.get(key, 0) > number for key in keys)
+
+    def clear(self) -> None:
+        """Call this when no command is pending."""
+        self.has_reads = False
+        self._written_at.clear()
+
+
 class Client(ReplyQueue):
     """A client connection: what commands show and change of it."""
 
@@ -66,6 +97,7 @@ class Client(ReplyQueue):
         "contexts",
         "created",
         "early_credentials",
+        "has_backlog",
         "has_ended",
         "has_hung_up",
         "held",
@@ -84,6 +116,7 @@ class Client(ReplyQueue):
         "no_touch",
         "out",
         "out_bytes",
+        "pipeline",
         "prefix",
         "queued_database",
         "readonly",
@@ -113,6 +146,8 @@ class Client(ReplyQueue):
     """Set until this node knows the users of its cluster, and has checked the login against them."""
     was_idle: bool
     """Whether its last pop with several leaders found all keys empty."""
+    has_backlog: bool
+    """Whether its last blocking XREADGROUP has found entries at once."""
     is_paused: bool
     """Whether its next command waits for the end of CLIENT PAUSE."""
 
@@ -122,11 +157,11 @@ class Client(ReplyQueue):
         self.mode = ONE_SERVER
         """Which kind of server the node is for it."""
         self.created = self.last_active = now
-        self.last_command, self.resp = "NULL", 2
+        self.last_command, self.resp, self.pipeline = "NULL", 2, Pipeline()
         self.name = self.lib_name = self.lib_version = b""
         self.prefix = SPREAD
         """What stands before the stored keys of its database (see `databases`)."""
-        self.authenticated = self.readonly = self.was_idle = self.is_paused = False
+        self.authenticated = self.readonly = self.was_idle = self.has_backlog = self.is_paused = False
         self.no_touch = False
         """Whether its commands do not count as uses of their keys (CLIENT NO-TOUCH)."""
         self.user = DEFAULT_USER
@@ -247,7 +282,7 @@ class Client(ReplyQueue):
     @property
     def has_left(self) -> bool:
         """Whether nothing may be taken for it by a command that waits, because it may not read the reply."""
-        return self.has_ended or (self.closing and not self.is_dismissed)
+        return self.has_ended or self.has_hung_up or (self.closing and not self.is_dismissed)
 
     def begin_closing(self, *, is_dismissed: bool = False) -> None:
         """Run no further commands. The connection is closed after the pending replies."""

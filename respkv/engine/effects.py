@@ -16,10 +16,10 @@ from respkv.leader import internal_names as names
 
 _LOOKING: Final = frozenset(
     (names.FETCH, names.ISOLATE, names.LAST, names.LIST_END, names.MEMBER, names.RANGE, names.SECTIONS, names.UNREAD)
-)
-"""Internal commands that change no key. They are declared as writes only because the write that follows needs that
+) | {names.PEEK, names.AS_CONSUMER}
+"""Internal commands that change no element. They are declared as writes only because the write that follows needs that
 quorum."""
-_INNER_AT: Final = {names.INSIDE: 2, names.RELEASE: 3, names.RESERVE: 4, names.MOVE: 4}
+_INNER_AT: Final = {names.INSIDE: 2, names.RELEASE: 3, names.RESERVE: 4, names.MOVE: 4, names.WITH_KEYS: 1}
 """For each internal command that can wrap another one: the index of the inner command's first word."""
 _UNCHANGED: Final = (*names.NOTHING, names.APART)
 """The replies of pops that have found nothing, and of transactions that have not run."""
@@ -29,7 +29,7 @@ def has_effect(words: list[bytes], reply: bytes) -> bool:
     """Return whether a command that has ended with this reply may have changed a key."""
     if reply in _UNCHANGED or (reply.startswith(b"-") and not may_have_effect(reply)):
         return False
-    return may_write(words)
+    return not names.offers_others(words, reply) and may_write(words)
 
 
 def may_write(words: list[bytes]) -> bool:

@@ -6,8 +6,8 @@ it hands the command to the executor. Otherwise it sends the command to the lead
 While the leader is suspected to be down, commands wait here for a limited time.
 
 Rule 1: The commands of a turn for one leader travel in one RPC, in order. Their replies come back as they are ready.
-Rule 2: A command that was sent is never sent again, because the leader may have carried it out. So it is not sent while
-the leader is suspected to be away: soon the leader is heard again, or another node leads.
+Rule 2: The leader may have carried out a command whose reply is lost, so only `retries` sends one again. A command is
+not sent while the leader is suspected to be down: soon the leader is heard again, or another node leads.
 Rule 3: A node that does not lead the key, as it sees the cluster, passes a command on once.
 Rule 4: A node that starts does not wait for other regions. So commands of linearizable databases wait for them here.
 """
@@ -23,45 +23,36 @@ import msgspec
 
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.config.quorums import Quorums
+from respkv.consensus.ledgers import Numbered
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.rpc import TIMED_OUT, PendingRpc, is_error
 from respkv.engine.client import Client
 from respkv.engine.effects import has_effect
+from respkv.engine.forwarded import COMMANDS, Commands, Passed, Tickets, encode_commands
+from respkv.engine.retries import SILENT_LEADER, Retries
 from respkv.engine.spec import Command
 from respkv.engine.table import find_forwarded
 from respkv.errors import ClientError, NoQuorumError, Outcome, PeerProtocolError, QuorumTimeoutError
+from respkv.formats import Features
 from respkv.ids import NodeId
 from respkv.leader.blocked import WAIT_MAX_S
 from respkv.leader.executor import Executor
-from respkv.leader.internal_names import RELEASE, WAIT
-from respkv.leader.jobs import HOPS_MAX, Job, Sender, extra_time_s
+from respkv.leader.internal_names import FETCH, RELEASE, WAIT
+from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job, Sender, extra_time_s
 from respkv.leader.waits import decode_wait
 from respkv.resp.replies import are_replies
 from respkv.transport.bounds import LONG_BYTES
-from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
+from respkv.transport.rpc_methods import RpcHandler
 from respkv.transport.steps import Result, RpcRequest
 from respkv.versions.records import is_well_formed
 
 # In units of `request-timeout`:
 PASSED_ON_TIMEOUTS: Final = 2
 """How long to wait for the answer to a command that was passed on."""
-WAIT_TIMEOUTS: Final = 2.5
-"""How long a command waits for a leader. Without a verdict, another node leads three seconds after one has stopped."""
 ANSWER_TIMEOUTS: Final = 3
 """How long a command takes at most that had to wait for a leader."""
 NOT_KNOWN: Final = b"-ERR this node does not know the command that was passed on to it\r\n"
-
-
-Passed = tuple[list[bytes], list[list[bytes]], int, Quorums | None, bytes | None, int, bytes | None]
-"""A command on its way to the leader of its keys: words, joined calls (see `Job.joined`), version of the protocol,
-quorum, what the client has read of a key that keeps siblings, how many nodes have passed it on, and the
-`Executor.version_to_forward` of the last one."""
-COMMANDS: Final = RpcMethod(
-    "commands", argument=packed(tuple[int, list[Passed]]), answer=packed(list[tuple[int, bool, bytes]])
-)
-"""The argument is the epoch of the sender's ring, and commands. Each of the answers has some replies: the place of the
-command, whether it has replaced siblings, and the reply."""
 
 
 def _as_sent(quorum: Quorums | None) -> object:
@@ -72,12 +63,13 @@ def _as_sent(quorum: Quorums | None) -> object:
 class Forwarding:
     """Commands that run on the leaders of their keys."""
 
-    def __init__(self, operations: Operations, executor: Executor, live: LiveNodes) -> None:
+    def __init__(self, operations: Operations, executor: Executor, live: LiveNodes, features: Features) -> None:
         self.live = live
         self._operations = operations
         self._executor = executor
         self._coordinator = operations.coordinator
         self._turn = operations.coordinator.turn
+        self._retries = Retries(operations, features, start=self.start)
         self._opened: dict[NodeId, list[Job]] = {}
         self._waits: dict[NodeId, list[Job]] = {}
         """Commands of this turn that may wait at their leader, and need a longer timeout."""
@@ -108,6 +100,8 @@ class Forwarding:
             # Commands that wait for their leader come first.
             self.tick()
         job.partition = self._executor.partition(job.keys[0])
+        if coordinator.table.routes[job.partition].is_linearizable and self._retries.takes(job):
+            return
         leader = coordinator.table.first_live[job.partition]
         if self.detours:
             detour = self.detours.get(coordinator.table.ring.group_of(job.partition), leader)
@@ -132,7 +126,7 @@ class Forwarding:
         self._held_since = min(self._held_since, job.held_since)
 
     def _awaits_regions(self, job: Job) -> bool:
-        self._is_starting = self._turn.now < self._started + self._patience_s()
+        self._is_starting = self._turn.now < self._started + self._retries.patience_s()
         route = self._coordinator.table.routes[job.partition]
         return self._is_starting and route.is_linearizable and not route.has_quorum() and self.live.shares_databases()
 
@@ -141,7 +135,7 @@ class Forwarding:
         coordinator = self._coordinator
         job.write_by = min(job.write_by, self._turn.now + PASSED_ON_TIMEOUTS * coordinator.request_timeout_s)
         if job.held_since:
-            job.write_by = min(job.write_by, job.held_since + self._patience_s())
+            job.write_by = min(job.write_by, job.held_since + self._retries.patience_s())
         self._executor.submit(job)
 
     def pass_on(self, job: Job, node: NodeId) -> None:
@@ -162,7 +156,9 @@ class Forwarding:
 
     def is_idle(self) -> bool:
         """Return whether no command is on its way to another node, and no reply on its way back."""
-        return not (self._held or self._opened or self._waits or self._answers or self._operations.rpc.awaits_replies())
+        if self._held or self._opened or self._waits or self._answers or self._retries.running_count:
+            return False
+        return not self._operations.rpc.awaits_replies()
 
     def run(self, job: Job) -> None:
         """Start a job, or reply with the error if its command cannot run."""
@@ -230,7 +226,7 @@ class Forwarding:
             )
             for job in jobs
         ]
-        body = COMMANDS.encode_argument((table.ring.epoch, passed))
+        body = encode_commands(table.ring.epoch, passed, _tickets_of(jobs) if table.ring.linearizable else NO_ITEMS)
         if len(body) > LONG_BYTES:
             wait_s += extra_time_s(jobs)
         # Commands that have waited for a leader do not get their whole time once more.
@@ -258,6 +254,8 @@ class Forwarding:
                 msg = "the answer to a command is not a reply"
                 raise PeerProtocolError(msg)
             waiting[place] = None
+            if reply.startswith(b"-") and self._retries.repeats_read(job, reply=reply, leader=leader):
+                continue
             job.reply, job.has_replaced = reply, has_replaced
             job.finish()
 
@@ -295,13 +293,10 @@ class Forwarding:
         self._table = self._coordinator.table
         held, self._held, self._held_since = self._held, [], math.inf
         for job in held:
-            if job.held_since + self._patience_s() <= self._turn.now:
-                job.fail(NoQuorumError("the key's leader has been silent for too long", outcome=Outcome.NOTHING_DONE))
+            if job.held_since + self._retries.patience_s() <= self._turn.now:
+                job.fail(SILENT_LEADER)
             else:
                 self.run(job)
-
-    def _patience_s(self) -> float:
-        return WAIT_TIMEOUTS * self._coordinator.request_timeout_s
 
     def next_due(self) -> float:
         """Return when `tick` has to be called again."""
@@ -309,18 +304,18 @@ class Forwarding:
             return math.inf
         if self._table is not self._coordinator.table:
             return self._turn.now
-        return self._held_since + self._patience_s()
+        return self._held_since + self._retries.patience_s()
 
     # --- commands of other nodes
 
     def rpc_handlers(self) -> list[RpcHandler]:
         return [COMMANDS.served_by(self._serve)]
 
-    def _serve(self, request: RpcRequest, argument: tuple[int, list[Passed]]) -> None:
+    def _serve(self, request: RpcRequest, argument: Commands) -> None:
         """Run commands for the clients of another node, which keeps the statistics."""
         write_by = request.came_at + PASSED_ON_TIMEOUTS * self._coordinator.request_timeout_s
-        epoch, commands = argument
-        sender = Sender(request.source, epoch=epoch, told_after=request.sent_after)
+        commands, numbered = argument.passed, _numbered_by_place(argument.tickets)
+        sender = Sender(request.source, epoch=argument.epoch, told_after=request.sent_after)
         open_places: set[int] = set()
         for place, passed in enumerate(commands):
             words, joined, _, _, seen, _, forwarded_version = passed
@@ -337,7 +332,7 @@ class Forwarding:
             if not job.keys:
                 self.reply(request, place, NOT_KNOWN * max(len(joined), 1), has_replaced=False)
                 continue
-            job.write_by = write_by
+            job.write_by, job.numbered = write_by, numbered.get(place) if numbered else None
             if words[0] == WAIT:
                 if not place:
                     open_places.update(range(len(commands)))
@@ -368,7 +363,7 @@ class Forwarding:
 class CommandJob(Job):
     """A command of the table that runs on the leader of its keys."""
 
-    __slots__ = ("_client",)
+    __slots__ = ("_client", "_serial")
 
     def __init__(
         self,
@@ -388,9 +383,22 @@ class CommandJob(Job):
             command.run, words, keys, is_write=command.is_write, is_blind=is_blind, resp=resp, quorum=quorum
         )
         self._client = client
+        self._serial = 0
+        if client is not None:
+            # Scripts, and the internal commands that wrap them, may write keys that they have not declared.
+            is_open_ended = self.is_write and command.group in {"scripting", "internal"}
+            self._serial = client.pipeline.add(None if is_open_ended else keys, is_write=self.is_write)
         if is_blind and client is not None:
             # Other commands read the key themselves.
             self.seen = client.contexts.get(keys[0], now=now)
+
+    def connection_id(self) -> int:
+        return 0 if self._client is None else self._client.id
+
+    def is_repeatable(self) -> bool:
+        if self.is_write and self.words[0] != FETCH:
+            return False
+        return self._client is None or not self._client.pipeline.writes_behind(self._serial, self.keys)
 
     def tell_client(self) -> None:
         """Note the client's last write, and forget what it has read of keys whose siblings the command has replaced.
@@ -433,6 +441,9 @@ class _PassedJob(CommandJob):
             if not self.open_places:
                 self.forwarding.note_waits_ended(self.request)
 
+    def is_repeatable(self) -> bool:
+        return False
+
     def is_wanted(self) -> bool:
         return self.request.source in self.forwarding.live.links
 
@@ -468,13 +479,28 @@ class _DeputyJob(Job):
             job.run, words, job.keys, is_write=job.is_write, is_blind=job.is_blind, resp=job.resp, quorum=job.quorum
         )
         self.partition, self.joined, self.seen, self.held_since = job.partition, job.joined, job.seen, job.held_since
-        self.hops_count = HOPS_MAX
+        self.hops_count, self.numbered = HOPS_MAX, job.numbered
         self._job = job
         self.ended: Result[None] = Result()
 
     def finish(self) -> None:
         self._job.reply, self._job.has_replaced = self.reply, self.has_replaced
         self.ended.set(None)
+
+
+def _tickets_of(jobs: list[Job]) -> Tickets:
+    tickets: Tickets = []
+    for place, job in enumerate(jobs):
+        numbered = job.numbered
+        if numbered is not None:
+            if not tickets or tickets[-1][0] is not numbered.ticket:
+                tickets.append((numbered.ticket, {}))
+            tickets[-1][1][place] = numbered.number
+    return tickets
+
+
+def _numbered_by_place(tickets: Tickets) -> dict[int, Numbered]:
+    return {place: Numbered(ticket, number) for ticket, numbers in tickets for place, number in numbers.items()}
 
 
 def _can_join(command: Command, joined: list[list[bytes]]) -> bool:

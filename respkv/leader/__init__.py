@@ -8,7 +8,7 @@
 `renewals`        starts new counter totals before a flush, and when other leaders become unreachable.
 `blocked`         has the blocking commands, such as BLPOP, and the commands that wait for a reserved key.
 `reservations`    locks keys, with a timeout, for commands that take several steps.
-`offers`          lets clients that wait at several leaders share the reservation of a list.
+`offers`          lets blocked clients share the reservation of a list or a sorted set.
 `host`            gives command handlers access to reservations and scripts.
 `waits`           has the format in which a blocking command is sent to the leader.
 `wait_list`       indexes the blocked commands at the leader, by age and by deadline.

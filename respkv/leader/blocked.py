@@ -48,6 +48,7 @@ from respkv.leader.internal_names import (
     BARRIER,
     BUSY,
     BUSY_FUNCTION,
+    CLOSE,
     ELSEWHERE,
     INSIDE,
     ISOLATE,
@@ -56,6 +57,7 @@ from respkv.leader.internal_names import (
     RELEASE,
     RESERVE,
     WAIT,
+    offers_others,
 )
 from respkv.leader.jobs import Job
 from respkv.leader.offers import Offers
@@ -64,7 +66,7 @@ from respkv.leader.wait_list import Waiter, WaitList
 from respkv.leader.waits import Wait, decode_wait
 from respkv.resp.writer import NULL_2
 from respkv.transport.turn import Turn
-from respkv.versions.records import LIST, STREAM
+from respkv.versions.records import STREAM
 
 WAIT_MAX_S: Final = 10.0
 """After this time a leader ends a wait, and the client's node retries it."""
@@ -192,15 +194,16 @@ class BlockedCommands:
         reserved, held_keys = self._reservations.reserved, self._held_keys
         if job.words[0] == RELEASE:
             return len(job.words) > 3 and self._offers.holds(job)
-        if job.words[0] in {INSIDE, BARRIER} or not (reserved or held_keys):
+        if job.words[0] in {INSIDE, BARRIER, CLOSE} or not (reserved or held_keys):
             return False
-        if len(job.keys) == 1 and job.keys[0] not in held_keys and self._offers.are_shared(job.keys[0]):
-            key = job.keys[0]
+        taken = [key for key in job.keys if key in reserved or key in held_keys]
+        if len(taken) == 1 and taken[0] not in held_keys and self._offers.are_shared(taken[0]):
+            key = taken[0]
             if self._offers.is_push_behind(job.words) and self._waits.has(key) and self._offers.spare_count(key) == 0:
                 return False
             if job.words[0] == WAIT:
                 wait = decode_wait(job.words[1])
-                if self._is_behind_offers(wait, key):
+                if len(job.keys) == 1 and self._is_behind_offers(wait, key):
                     self._after_nothing(job, wait)
                     return True
                 if not self._waits.has(key) and self._offers.can_add(key, wait.token):
@@ -230,7 +233,7 @@ class BlockedCommands:
     def _is_behind_offers(self, wait: Wait, key: bytes) -> bool:
         """Return whether a new wait finds nothing, because all elements are offered to others (see `offers`)."""
         is_certain = wait.milliseconds > 0 or len(self._waits.on(key)) > 0
-        return is_certain and wait.kind == LIST and self._offers.spare_count(key) == 0
+        return is_certain and wait.kind == self._keyspace.kind(key) and self._offers.spare_count(key) == 0
 
     def _is_queued(self, job: Job) -> bool:
         """Block a wait without checking its keys, if older waits may still arrive and must be served first (rule 1).
@@ -254,6 +257,9 @@ class BlockedCommands:
         if not self._collecting.keys().isdisjoint(wait.commands):
             self._begin(job, wait)
             return True
+        if job.keys[0] in self._reservations.reserved and self._is_ahead_of_listed(wait):
+            self._begin(job, wait)
+            return True
         if not any(self._is_kept(key) for key in wait.commands):
             return False
         firsts = [self._waits.on(key) for key in wait.commands if self._keyspace.kind(key)]
@@ -261,6 +267,11 @@ class BlockedCommands:
             self._begin(job, wait)
             return True
         return False
+
+    def _is_ahead_of_listed(self, wait: Wait) -> bool:
+        """Return whether a renewed wait is older than a listed one, which would be served first if it were held."""
+        listed = self._waits.on(next(iter(wait.commands)))
+        return len(wait.commands) == 1 and wait.milliseconds > 0 and len(listed) > 0 and wait.since < listed[-1].since
 
     def _may_join(self, job: Job) -> bool:
         """Return whether a command may use reserved keys: it owns the reservation, or it and all owners are moves."""
@@ -296,6 +307,8 @@ class BlockedCommands:
             return []
         served: list[Job] = []
         changed = job.keys
+        if offers_others(job.words, job.reply):
+            return []
         if job.words[0] == RELEASE:
             token = job.words[2]
             changed = changed + [key for key in self._release_token(token) if key not in changed]
@@ -303,7 +316,9 @@ class BlockedCommands:
                 served += self._end(released, AGAIN)
             if self._held and len(job.words) == 3:
                 served += self._end_held_wait(token)
-            served += self._run_early_takes(job.keys[0])
+            for take in self._run_early_takes(job.keys[0]):
+                served.append(take)
+                changed = changed + [key for key in take.keys if key not in changed]
         elif job.reply.startswith(b":") and self._offers.is_push_behind(job.words):
             served.append(self._offers.delay_reply(job))
         if job.words[0] == ISOLATE and job.words[-1] in {BUSY, BUSY_FUNCTION}:
@@ -343,12 +358,14 @@ class BlockedCommands:
         """Run and return the pops that were held until the earlier offers of their key had ended (see `offers`)."""
         takes: list[Job] = []
         while (take := self._offers.next_take(key)) is not None:
-            if take.is_wanted() and self._turn.now < take.write_by:
+            if take.is_wanted() and self._turn.now < take.write_by and self._keyspace.has_loaded(take.keys):
                 self._execute(take)
             else:
                 take.reply = NULL_2
-            self._release_token(take.words[2])
             takes.append(take)
+            if offers_others(take.words, take.reply):
+                break
+            self._release_token(take.words[2])
         return takes
 
     def _serve_pops(self, key: bytes, served: list[Job]) -> list[bytes]:
@@ -440,7 +457,7 @@ class BlockedCommands:
 
     def _can_deliver(self, job: Job) -> bool:
         """Return whether the reply to a wait is likely to reach its node."""
-        return job.is_wanted() and job.source() not in self._unresponsive
+        return job.is_wanted() and job.source() not in self._unresponsive and not job.is_abandoned()
 
     def _release_token(self, token: bytes) -> list[bytes]:
         """End the reservations with one token. Returns the keys that nobody has reserved any more."""

@@ -6,6 +6,7 @@ import math
 from typing import Any, Final
 
 from respkv.config.quorums import Quorums
+from respkv.consensus.ledgers import Numbered
 from respkv.errors import ClientError, Outcome
 from respkv.ids import NodeId
 from respkv.keyspace.events import Event, Message
@@ -73,6 +74,7 @@ class Job:
         "joined",
         "keys",
         "last",
+        "numbered",
         "partition",
         "parts",
         "parts_left",
@@ -142,6 +144,8 @@ class Job:
         """How many parts have not ended, and how many more bytes their replies may take."""
         self.last: Any = None
         """The write that the reply waits for, or the node that the command was sent to."""
+        self.numbered: Numbered | None = None
+        """Set in a linearizable database, from format 9 on."""
 
     def join(self, words: list[bytes]) -> bool:
         """Add a call if it is the same command on the same key, and there is room. Returns whether it was added."""
@@ -199,6 +203,18 @@ class Job:
     def is_wanted(self) -> bool:
         """Return whether the client still waits for the reply."""
         return True
+
+    def is_abandoned(self) -> bool:
+        """Return whether its series is closed, so that the command must not run (see `consensus.ledgers`)."""
+        return self.numbered is not None and self.numbered.is_closed()
+
+    def connection_id(self) -> int:
+        """Return the id of the connection to this node that has sent the command, or 0."""
+        return 0
+
+    def is_repeatable(self) -> bool:
+        """Return whether it is a read of this node, and its connection has not begun to write its keys since."""
+        return False
 
     def source(self) -> NodeId:
         """Return the node that has sent the command here, or "" if it comes from this node."""

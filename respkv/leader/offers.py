@@ -1,8 +1,9 @@
-"""Offers the elements of a list to several blocked clients at once. Pure.
+"""Offers the elements of a list or a sorted set to several blocked clients at once. Pure.
 
-A client that blocks on keys with different leaders may pop from only one of them. So a leader does not pop for it. The
-leader reserves the key, which is an *offer*, and the client's node answers with a pop (the *take*) or with a release.
-With only one offer at a time, a list would deliver one element per round trip.
+In an eventually consistent database, a leader does not pop for a blocked client: its reply could be lost, and the
+client may wait at other leaders too. The leader reserves the key, which is an *offer*, and the client's node answers
+with a pop (the *take*) or with a release. With only one offer at a time, a key would deliver one element per round
+trip.
 
 Rule 1: Clients that pop one element from the same end share the reservation of a list. The suffix of their tokens names
 that end. Releases before 0.7.0 neither write nor read the suffix, and so make one offer at a time.
@@ -24,14 +25,13 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from respkv.datatypes.kinds.lists import LIST_KIND
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.internal_names import AGAIN
 from respkv.leader.jobs import Job
 from respkv.leader.reservations import Reservations
 from respkv.resp.writer import integer
 from respkv.transport.turn import Turn
-from respkv.versions.records import LIST, is_visible, kind_of
+from respkv.versions.records import LIST, SORTED_SET, is_visible, kind_of
 
 FROM_LEFT: Final = b"/from-left"
 FROM_RIGHT: Final = b"/from-right"
@@ -129,9 +129,10 @@ class Offers:
     def _length(self, key: bytes) -> int:
         keyspace = self._keyspace
         partition, record = keyspace.locate(key)
-        if not is_visible(record, keyspace.now_ms) or kind_of(record) != LIST:
+        kind = kind_of(record) if is_visible(record, keyspace.now_ms) else 0
+        if kind not in {LIST, SORTED_SET}:
             return 0
-        elements = LIST_KIND.for_reading(keyspace.store.open(partition, key), keyspace.now_ms)
+        elements = keyspace.store.open(partition, key).parts.get(kind)
         return 0 if elements is None else len(elements.cells)
 
     # --- the replies of pushes (rule 4)

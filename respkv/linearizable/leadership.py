@@ -9,7 +9,7 @@
 Rule 1: A write enters the store when it is decided, never before.
 Rule 2: Commands whose write was proposed but not decided get -TIMEOUT. All other commands of a failed batch have had no
 effect, and are retried, here or on the next leader. They get -NOQUORUM when their time is up, or at once if they came
-before an undecided write.
+before an undecided write. The node of the client may then find their replies in a ledger (see `kept_replies`).
 Rule 3: An idle leader proposes empty writes, until its last write is in the stores and no proposal names a key. Only
 then are tombstones reaped.
 Rule 4: A new leader lets the former leader finish its batch, if that node is reachable. So moving a group, or the
@@ -44,6 +44,7 @@ from respkv.leader.batching import CommandBatch
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import BARRIER, ELSEWHERE, WAIT
 from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job, extra_time_s, is_deletion
+from respkv.linearizable import kept_replies
 from respkv.linearizable.abstention import WRONG_CLOCK, Abstention
 from respkv.linearizable.lagging import Lagging
 from respkv.linearizable.majority_read import ask_majority
@@ -157,7 +158,12 @@ class _Leadership:
     # --- While no batch runs.
 
     def upkeep_at(self) -> float:
-        if self._is_busy or (self.is_ready and self.proposer.is_at_rest) or not self._leads():
+        if self._is_busy:
+            return math.inf
+        if self.is_ready and self.proposer.is_at_rest:
+            trim_at = self.proposer.ledgers.trim_at
+            return max(trim_at, self._idle_since + IDLE_S) if trim_at < math.inf and self._leads() else math.inf
+        if not self._leads():
             return math.inf
         is_far = self.is_ready and self._coordinator.table.has_regions
         round_trip_s = max(self._local.membership.far_peers.values(), default=0.0) if is_far else 0.0
@@ -363,7 +369,8 @@ class _Leadership:
             self._check_room(batch, write)
         if extra_s := extra_time_s(batch.jobs):
             self._rounds.not_late_before = self._turn.now + extra_s
-        if write or (not proposer.is_at_rest and any(job.words[0] == BARRIER for job in batch.jobs)):
+        if write or self._needs_empty_write(batch):
+            self._fill_ledgers(batch, write)
             try:
                 yield from self._learn(proposer.propose(write))
             except NoMajorityError as failure:
@@ -374,7 +381,21 @@ class _Leadership:
             self._owner.proposals_total += 1
         elif batch.jobs:
             yield from self._learn(proposer.confirm())
+            kept_replies.keep_replies(batch.jobs)
         batch.written()
+
+    def _needs_empty_write(self, batch: CommandBatch) -> bool:
+        is_untidy = not self.proposer.is_at_rest or self.proposer.ledgers.trim_at <= self._turn.now
+        has_barrier = is_untidy and any(job.words[0] == BARRIER for job in batch.jobs)
+        return has_barrier or kept_replies.need_proposal(batch.jobs)
+
+    def _fill_ledgers(self, batch: CommandBatch, write: Write) -> None:
+        """Bring the ledgers into the state that the proposal of a write carries."""
+        ledgers, now = self.proposer.ledgers, self._turn.now
+        kept_replies.keep_replies(batch.jobs)
+        room_bytes = self._turn.record_bytes_max - self.proposer.carried_bytes() - bytes_in(write)
+        ledgers.trim(now, members=self._coordinator.table.ring.places, room_bytes=room_bytes)
+        kept_replies.close_series(batch.jobs, ledgers, now)
 
     def _check_length(self, batch: CommandBatch, write: Write) -> None:
         """If a write is too long for a proposal, run its commands again one by one, and refuse only the long ones."""
@@ -411,6 +432,7 @@ class _Leadership:
         if not self._leads():
             return None
         self._end_late(batch, self._turn.now)
+        kept_replies.admit(batch, self.proposer.ledgers, self._turn.now)
         return self._executor.rehearse(batch, known=self.proposer.known)
 
     @staticmethod

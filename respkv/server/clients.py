@@ -19,6 +19,10 @@ from respkv.node.clients.session import IN_FLIGHT_MAX
 from respkv.server.sockets import READ, WRITE, Channel, Sockets
 from respkv.server.tls import TlsSocket
 
+HANG_UP: Final = select.EPOLLRDHUP
+PAUSED_S: Final = 0.4
+CATCH_UP_S: Final = 1.0
+"""A process counts as paused if a turn is overdue by `PAUSED_S`, and until it has had this time to read its sockets."""
 CLIENT_READ_BYTES: Final = 65536
 """How many bytes are read from a client before the next one is served."""
 UNREAD_BYTES_MAX: Final = 1 << 20
@@ -64,6 +68,7 @@ class ClientChannel(Channel):
 
     def __init__(self, clients: Clients, accepted: socket.socket, *, client_id: int) -> None:
         super().__init__(accepted)
+        self.interest = READ | HANG_UP
         self._clients = clients
         self._sockets = clients.sockets
         self.client_id = client_id
@@ -94,6 +99,8 @@ class ClientChannel(Channel):
         except OSError:
             clients.close(self, is_broken=True)
             return
+        if mask & HANG_UP:
+            clients.note_hang_up(self)
         if not data:
             # The client may still read its replies, as in `printf ... | nc`.
             self._ended = True
@@ -215,7 +222,7 @@ class ClientChannel(Channel):
     def _watch(self) -> None:
         """Choose the events to wait for. A paused client is only read while it is held."""
         reads = not self._ended and (self.is_held or not self._is_paused)
-        self._sockets.modify(self, READ * reads | WRITE * bool(self._out))
+        self._sockets.modify(self, (READ | HANG_UP) * reads | WRITE * bool(self._out))
 
     def pause(self) -> None:
         """Keep further input from the node."""
@@ -331,6 +338,17 @@ class Clients:
             session = sessions.get(client.client_id)
             if session is None or (len(session.backlog) <= backlog_max // 2 and client.unpause()):
                 self.paused.discard(client)
+
+    def note_hang_up(self, client: ClientChannel) -> None:
+        """Tell a session that its client has closed the connection, if that happened while this process was paused.
+
+        Such a client has timed out, so nothing may be popped for it. Its end comes too late for that: after its last
+        commands, and after the frames of peers. At other times, the client may still read, as in `printf ... | nc`.
+        """
+        node, now = self.sockets.node, time.monotonic()
+        was_paused = now > node.membership.next_due + PAUSED_S or now < node.membership.woke_at + CATCH_UP_S
+        if was_paused and (session := node.clients.get(client.client_id)) is not None:
+            session.has_hung_up = True
 
     def note_hang_ups(self) -> None:
         """Tell the sessions of paused clients if these have closed their connections.

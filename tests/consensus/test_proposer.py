@@ -11,7 +11,7 @@ A, B, C = ([name, name * 2] for name in (b"a", b"b", b"c"))
 
 
 def proposal(ballot, stamp, decided, proposed):
-    return new_proposal(stamped(ballot, OTHER), stamp, Proposal(decided, proposed))
+    return new_proposal(stamped(ballot, OTHER), stamp, Proposal(decided, proposed), {})
 
 
 def line_of(step):

@@ -103,7 +103,8 @@ def test_a_push_counts_an_element_whose_offer_is_declined() -> None:
 def test_pushes_count_the_elements_that_several_clients_decline(declining_count: int, lengths: list[int]) -> None:
     queues = Queues()
     queues.workers(1, 1, 1)
-    queues.world.slow_s[1, 0] = queues.world.slow_s[1, 2] = 0.1
+    # After a decline, each later take needs a second round trip. All of them must fit into `REPEAT_S`.
+    queues.world.slow_s[1, 0] = queues.world.slow_s[1, 2] = 0.05
     queues.producer.ask(f"LPUSH {queues.high}" + " 0" * declining_count)
     replies = queues.producer.ask(*[f"LPUSH {queues.low} {number}" for number in range(4)])
     assert replies == b"".join(b":%d\r\n" % length for length in lengths)

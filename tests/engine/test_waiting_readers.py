@@ -66,8 +66,9 @@ def test_the_runs_of_waits_do_not_depend_on_their_number(count: int, runs: Count
         assert not writer.ask(command).startswith(b"-")
         return runs[WAIT]
 
-    # One consumer of each group gets the entry. One XREAD finds nothing.
-    assert runs_for("XADD q MAXLEN ~ 10 1-1 f v") == 3
+    # One consumer of each group gets an offer, and takes the entry. After each take, the next of its group finds
+    # nothing, as does one XREAD in the end.
+    assert runs_for("XADD q MAXLEN ~ 10 1-1 f v") == 6
     assert [place for place, ids in enumerate(received(world, clients)) if ids] == [0, count]
     assert runs_for("XACK q g 1-1") == 0
     for command in ("XAUTOCLAIM q h other 0 0", "XTRIM q MAXLEN 0", "EXPIRE q 100"):

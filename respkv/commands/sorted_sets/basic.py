@@ -21,7 +21,8 @@ from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.kinds.sorted_sets import SORTED_SET_KIND
 from respkv.datatypes.types.sorted_sets import pack_score, score_of
 from respkv.engine.declare import key_command, write_command
-from respkv.engine.plans.blocking import parse_pop, parse_timeout, pop_across
+from respkv.engine.plans.blocking import parse_timeout
+from respkv.engine.plans.pops import parse_pop, pop_across
 from respkv.engine.spec import BOTH, EITHER, WRITE
 from respkv.errors import ArgumentCountError, ClientError, NotAFloatError, SyntaxProblemError
 from respkv.keyspace.keyspace import Keyspace

@@ -25,12 +25,13 @@ from respkv.datatypes.types.consumer_groups import UNKNOWN, Consumer, Group, Pen
 from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID, NO_ID, format_id
 from respkv.engine.context import Request
 from respkv.engine.declare import internal, key_command
-from respkv.engine.plans.blocking import Blocked, shared_out, take_first
+from respkv.engine.forwarding import NOT_KNOWN
+from respkv.engine.plans.blocking import Blocked, has_safe_takes, shared_out, take_first, take_once
 from respkv.engine.plans.cross_partition import lead_or_raise, new_token, raise_error
 from respkv.engine.spec import READ, Command, KeyPositions
 from respkv.errors import ClientError, SyntaxProblemError, as_text
 from respkv.keyspace.keyspace import Keyspace
-from respkv.leader.internal_names import LAST, NOTHING, UNREAD
+from respkv.leader.internal_names import AS_CONSUMER, LAST, NOTHING, UNREAD, WITH_KEYS
 from respkv.leader.notifications import NO_EVENT
 from respkv.leader.wait_list import READ_OPTIONS
 from respkv.resp.budget import PART_BYTES, Budget
@@ -43,6 +44,8 @@ from respkv.versions.records import STREAM
 _COUNT_AND_BLOCK: Final = "[COUNT count:integer] [BLOCK milliseconds:integer]"
 OLDEST: Final = b"@oldest"
 """An internal command. Only leaders that know CLAIM get it."""
+BACKLOG_S: Final = 0.02
+"""A consumer that gets entries within this time will probably find more with its next read."""
 CLAIM_PAUSE_S: Final = 0.05
 """A client that waits with CLAIM looks at the pending entries at most this often."""
 _DELIVERED_TOO_MUCH: Final = (
@@ -194,17 +197,56 @@ def _wait_or_claim(request: Request, blocked: Blocked, reading: Reading, parts: 
 def _wait_for_new(
     request: Request, blocked: Blocked, reading: Reading, streams: Streams, *, until: float = math.inf
 ) -> Steps:
-    shares = shared_out(request, {key: reading.words([(key, start)]) for key, start in streams})
-    is_group = reading.group is not None
-    if reading.group is not None and len(shares) > 1:
-        looking = {key: [UNREAD, key, reading.group] for key, _ in streams}
-        return (yield from take_first(request, blocked, shares, kind=STREAM, looking=looking, until=until))
+    shares, is_group = shared_out(request, [key for key, _ in streams]), reading.group is not None
+    if is_group and (len(shares) > 1 or has_safe_takes(request, shares[0])):
+        reply = yield from _take_new(request, blocked, reading, shares, until=until)
+        if reply != NOT_KNOWN:
+            return reply
     waits = []
     for share in shares:
         part = [stream for stream in streams if stream[0] in share]
         whole: dict[bytes, list[bytes]] = {key: [] for key in share} | {part[0][0]: reading.words(part)}
         waits.append(blocked.new_wait(whole, STREAM, new_token(request), needs_keys=is_group))
     return (yield from blocked.find(waits, until=until))[1]
+
+
+def _take_new(
+    request: Request, blocked: Blocked, reading: Reading, shares: list[list[bytes]], *, until: float
+) -> Steps:
+    """Wait for an offer of a stream with new entries, and read it. If that reply is lost, the consumer gets an error.
+
+    A wait that delivered by itself could not be repeated: its entries would stay pending, and nobody would know.
+    """
+    group, client, turn = reading.group or b"", request.connection, request.context.turn
+    if len(shares) > 1:
+        commands = {key: reading.words([(key, start)]) for key, start in reading.streams}
+    else:
+        commands = {key: [WITH_KEYS, *reading.words(reading.streams)] for key in shares[0]}
+        # An offer reserves the whole stream, so consumers that work off a backlog would take turns.
+        if client.has_backlog:
+            (reply,) = yield Lead([reading.words(reading.streams)], request.resp)
+            if reply not in NOTHING:
+                return bytes(reply)
+
+    def look(key: bytes, _token: bytes) -> list[bytes]:
+        return [*([AS_CONSUMER, key, reading.consumer] if len(shares) == 1 else []), UNREAD, key, group]
+
+    began, take = turn.now, partial(take_once, blocked, commands)
+    reply = yield from take_first(request, blocked, shares, kind=STREAM, take=take, look=look, until=until)
+    client.has_backlog = reply not in NOTHING and turn.now < began + BACKLOG_S
+    return reply
+
+
+@internal(AS_CONSUMER)
+def as_consumer(db: Keyspace, words: list[bytes]) -> bytes:
+    """Do what UNREAD does, which follows the key and the consumer, and note that the consumer was seen."""
+    _, key, consumer, _, _, name = words
+    find_group_to_read(db, key, name)
+    group = Group(db.write(key, STREAM_KIND), name)
+    if group.has_new():
+        return bulk(key)
+    note_consumer(db, key, group, consumer, is_active=False)
+    return db.nil
 
 
 def _read_parts(request: Request, reading: Reading, parts: list[Streams]) -> Generator[Step, Any, list[bytes]]:

@@ -6,6 +6,7 @@
 `excerpts`         fetches only the members that it needs of a large key, if this node has no such copy.
 `cross_slot`       divides or refuses it if it has keys of several slots in a database with shards.
 `blocking`         repeats it until a key holds something.
+`pops`             runs the blocking pops and moves that way, and loses no element with a reply.
 `probes`           finds in one round which of its keys are empty.
 `range_removal`    removes a range of a sorted set in slices, if that is refused as one step.
 `script`           runs the commands of a Lua script; `script_thread` runs a long script in a thread.

@@ -129,6 +129,12 @@ class _Together(CommandJob):
         self.jobs = jobs
         self.sent_at = now
 
+    def connection_id(self) -> int:
+        return self.jobs[0].connection_id()
+
+    def is_repeatable(self) -> bool:
+        return all(job.is_repeatable() for job in self.jobs)
+
     def finish(self) -> None:
         self._pipeline.answered(self)
 

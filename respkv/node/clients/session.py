@@ -797,6 +797,8 @@ class Session(ScheduledClient):
             self._joined_count = 0
             if self._barrier:
                 self._barrier, self._blocked, self._transactions = False, None, None
+            if self.pipeline.has_reads:
+                self.pipeline.clear()
             if self.busy:
                 self.busy.clear()
                 self._removals.clear()

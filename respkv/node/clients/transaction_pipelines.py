@@ -7,7 +7,7 @@ ordinary job, so they share RPCs, version checks and writes, and a leader runs t
 Rule 1: Such a run is a barrier as a whole. A PUBLISH or a plain GET behind it sees all of its writes.
 Rule 2: Only transactions that begin in one turn and with the same routes overlap. A later one could take another way to
 its leader, and overtake them.
-Rule 3: Nothing is sent again. Each transaction gets its own reply, also if the leader changes or times out.
+Rule 3: Each transaction gets its own reply, also if the leader changes or times out.
 Rule 4: Transactions on one home take effect in their order. But a leader holds a command whose key is reserved, and
 runs later ones unless they share a key with it. So each transaction also names a key of the first one on its home.
 Rule 5: Transactions on different homes cannot keep their order if they overlap. They do so only with

@@ -17,7 +17,7 @@ from typing import Final
 
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.rpc import TOO_LATE
-from respkv.engine.forwarding import COMMANDS
+from respkv.engine.forwarded import COMMANDS
 from respkv.ids import NodeId
 from respkv.metrics import NodeStatistics
 from respkv.transport.rpc_methods import NOTHING, RpcHandler, RpcMethod, packed

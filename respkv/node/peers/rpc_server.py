@@ -6,7 +6,7 @@ from collections import deque
 
 from respkv.cluster.state import SPREAD_CONFIG
 from respkv.coordinator.operations import Operations
-from respkv.engine.forwarding import COMMANDS
+from respkv.engine.forwarded import COMMANDS
 from respkv.errors import ClientError, Outcome, OverloadedError, PeerProtocolError
 from respkv.leader.summaries import SUMMARIES
 from respkv.metrics import NodeStatistics

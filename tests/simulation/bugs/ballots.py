@@ -60,8 +60,8 @@ def write_stored_early() -> list[Patch]:
 def last_write_not_carried() -> list[Patch]:
     """A proposal has only its own write."""
 
-    def alone(ballot: bytes, stamp: int, proposal: Proposal) -> bytes:
-        return new_proposal(ballot, stamp, Proposal([], proposal.proposed))
+    def alone(ballot: bytes, stamp: int, proposal: Proposal, ledgers) -> bytes:
+        return new_proposal(ballot, stamp, Proposal([], proposal.proposed), ledgers)
 
     return [(proposer, "new_proposal", alone)]
 

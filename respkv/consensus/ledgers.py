@@ -1,0 +1,118 @@
+"""The replies of a group that the nodes of clients may not have received. Each proposal carries them. Pure.
+
+The node of a client (the *origin*) numbers its commands to a group within a *series*. If it loses a reply, it asks the
+leader to *close* the series, and gets the series' *ledger* of replies. A command that is missing there has had no
+effect, and never will. `engine.retries` is the side of the origin.
+
+Rule 1: A reply enters the ledger in the proposal that has the write of its command.
+Rule 2: No command of a closed or an earlier series runs. Closing is decided like a write.
+Rule 3: A reply stays until its origin acknowledges it. If it is dropped for its age or size, the ledger records that.
+Rule 4: The ledgers are valid only under the ballot that has read them from the highest proposal.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Container
+from typing import Final
+
+from respkv.consensus.tickets import Ledger, Ticket
+from respkv.ids import NodeId
+
+AGE_MAX_S: Final = 30.0
+"""Replies are dropped when their origin has been silent for this long."""
+REPLY_BYTES_MAX: Final = 1 << 20
+BYTES_MAX: Final = 4 << 20
+"""For all replies of a group."""
+ENTRY_BYTES: Final = 12
+"""What a reply takes in a proposal besides its own bytes."""
+
+
+class Numbered:
+    """The place of a command in a series."""
+
+    __slots__ = ("ledger", "number", "ticket")
+
+    def __init__(self, ticket: Ticket, number: int) -> None:
+        self.ticket = ticket
+        self.number = number
+        """0 if the reply need not be kept, because the command can be repeated."""
+        self.ledger: Ledger | None = None
+        """Set by the leader before the command runs."""
+
+    def is_closed(self) -> bool:
+        return self.ledger is not None and self.ledger.is_closed
+
+
+class Ledgers:
+    """The ledgers of one group, on its leader."""
+
+    def __init__(self, by_origin: dict[NodeId, Ledger]) -> None:
+        self.by_origin = by_origin
+        self._heard_at: dict[NodeId, float] = {}
+        """By this node's clock, so that no clock of a former leader matters."""
+        self.trim_at = 0.0 if any(len(each.replies) > 0 for each in by_origin.values()) else math.inf
+        """When an idle leader has to propose again, so that the replies of the last proposal leave the disks."""
+
+    def admit(self, ticket: Ticket, now: float) -> Ledger:
+        """Drop the replies that a ticket acknowledges. Returns its ledger, which is closed if its series is over."""
+        ledger = self._latest(ticket.origin, ticket.series)
+        if ledger.series != ticket.series:
+            return Ledger(ticket.series, is_closed=True)
+        self._heard_at[ticket.origin] = now
+        replies, floor = ledger.replies, ticket.floor
+        for number in ticket.received:
+            replies.pop(number, None)
+        if replies and min(replies) < floor:
+            ledger.replies = {number: reply for number, reply in replies.items() if number >= floor}
+        return ledger
+
+    def close(self, origin: NodeId, series: int, now: float) -> Ledger:
+        """End a series, and return its ledger, or that of the origin's later series."""
+        ledger = self._latest(origin, series)
+        if ledger.series == series:
+            ledger.is_closed, self._heard_at[origin] = True, now
+        return ledger
+
+    def _latest(self, origin: NodeId, series: int) -> Ledger:
+        """Return the ledger of an origin. A later series proves that the origin has finished with the earlier ones."""
+        ledger = self.by_origin.get(origin)
+        if ledger is None or ledger.series < series:
+            if ledger is not None:
+                ledger.is_closed = True  # Blocked commands still refer to it.
+            ledger = self.by_origin[origin] = Ledger(series)
+        return ledger
+
+    def trim(self, now: float, *, members: Container[NodeId], room_bytes: int) -> None:
+        """Apply the limits before a proposal, which has room for so many bytes of replies."""
+        size = 0
+        for origin, ledger in list(self.by_origin.items()):
+            replies = ledger.replies
+            if self._heard_at.setdefault(origin, now) + AGE_MAX_S > now:
+                size += ENTRY_BYTES * len(replies)
+                for reply in replies.values():
+                    size += len(reply)
+            elif origin not in members:
+                del self.by_origin[origin], self._heard_at[origin]
+            elif replies:
+                ledger.dropped, ledger.replies = max(ledger.dropped, *replies), {}
+        self.trim_at = now + AGE_MAX_S if size else math.inf
+        if size > min(room_bytes, BYTES_MAX):
+            self._blank_longest(size - min(room_bytes, BYTES_MAX))
+
+    def _blank_longest(self, excess_bytes: int) -> None:
+        kept = [
+            (len(reply), origin, number)
+            for origin, ledger in self.by_origin.items()
+            for number, reply in ledger.replies.items()
+        ]
+        for length, origin, number in sorted(kept, reverse=True):
+            if excess_bytes <= 0:
+                return
+            self.by_origin[origin].replies[number] = b""
+            excess_bytes -= length
+
+
+def keep(ledger: Ledger, number: int, reply: bytes) -> None:
+    """Enter the reply of a command that has run."""
+    ledger.replies[number] = reply if len(reply) <= REPLY_BYTES_MAX else b""

@@ -1,0 +1,324 @@
+"""Sends commands again after their leader has failed, where no command can run twice because of that. Pure.
+
+In an eventually consistent database, only reads are repeated. In a linearizable one, this node numbers its commands to
+each group in a *series*, and can ask the next leader which of them have run (see `consensus.ledgers`).
+
+Rule 1: After a failure, the group gets no new command until the series is closed. The next series would erase its
+ledger.
+Rule 2: Then a command that is in the ledger gets that reply, and the others are sent again in order, as new commands.
+Replies that arrive meanwhile do not count: a read may have run in front of a write that has to be repeated.
+Rule 3: A read that is repeated must not see the later writes of its connection. So the ledger keeps its reply if there
+are any. Without a ledger, it fails if one of them has the same key.
+Rule 4: A command is not sent again if a later one of its connection has run in its group. It fails without an effect.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Generator
+from typing import Any, Final
+
+from respkv import formats
+from respkv.consensus.ledgers import Numbered
+from respkv.consensus.tickets import Ledger, Ticket
+from respkv.coordinator.operations import Operations
+from respkv.coordinator.refusals import blames_cluster, denies_effect
+from respkv.coordinator.rpc import TIMED_OUT, TOO_LATE
+from respkv.databases import is_shard, key_of_group
+from respkv.engine.effects import may_write
+from respkv.errors import ClientError, NoQuorumError, Outcome, QuorumTimeoutError
+from respkv.ids import NodeId
+from respkv.leader.internal_names import BARRIER, CLOSE, ELSEWHERE, WAIT
+from respkv.leader.jobs import Job
+from respkv.leader.waits import decode_wait
+from respkv.resp.replies import blobs_in
+from respkv.transport import codec
+from respkv.transport.steps import Lead, Pause, Step, Steps
+
+WAIT_TIMEOUTS: Final = 2.5
+"""How long a command waits for a leader, in units of `request-timeout`. Without a verdict, another node leads three
+seconds after one has stopped."""
+PAUSE_S: Final = 0.01
+"""The pause before each retry. A broken link may not have changed the leader yet."""
+QUIET_S: Final = 0.1
+UNACKNOWLEDGED_BYTES_MAX: Final = 4096
+"""If no command acknowledges this many bytes of replies within `QUIET_S`, an empty command does."""
+SILENT_LEADER: Final = NoQuorumError("the key's leader has been silent for too long", outcome=Outcome.NOTHING_DONE)
+_NOT_KEPT: Final = QuorumTimeoutError("its reply was lost with the leader", outcome=Outcome.COMMAND_CARRIED_OUT).reply()
+_OVERTAKEN: Final = NoQuorumError("a later command of the pipeline has run first", outcome=Outcome.NOTHING_DONE).reply()
+_decode_ledger: Final = codec.decoder(Ledger)
+
+
+class _Attempt(Job):
+    """One try of a command in a linearizable database. It may linger in some queue after its series is over."""
+
+    __slots__ = ("_retries", "began", "is_overtaken", "job", "number", "previous", "series")
+
+    def __init__(self, retries: Retries, job: Job, series: _Series, now: float) -> None:
+        super().__init__(
+            job.run, job.words, job.keys, is_write=job.is_write, is_blind=job.is_blind, resp=job.resp, quorum=job.quorum
+        )
+        assert not job.joined, "connections to a linearizable database take no shortcuts"
+        self.seen, self.held_since = job.seen, job.held_since
+        self._retries = retries
+        self.job = job
+        self.series = series
+        self.began = job.held_since or now
+        self.number = 0
+        self.previous: _Attempt | None = None
+        """The command before it in its connection's pipeline."""
+        self.is_overtaken = False
+
+    def finish(self) -> None:
+        self._retries.on_reply(self)
+
+    def deliver(self, reply: bytes) -> None:
+        job = self.job
+        job.reply, job.last, job.has_replaced = reply, self.last, self.has_replaced
+        job.finish()
+
+    def overtake_earlier(self) -> None:
+        """Note that this command has run (rule 4)."""
+        earlier, self.previous = self.previous, None
+        while earlier is not None and not earlier.is_overtaken:
+            earlier.is_overtaken, earlier = True, earlier.previous
+
+
+class _Series:
+    """The commands of this node to one group that have no reply yet."""
+
+    def __init__(self, origin: NodeId, *, group: int, number: int, shards: int) -> None:
+        """`shards` is that of the ring. Other shards have other ledgers."""
+        self._origin = origin
+        self.group, self.number, self.shards = group, number, shards
+        self.open: dict[int, _Attempt] = {}
+        self._last_number = 0
+        self._ticket = Ticket(origin, number, 0, [])
+        self._turn_number = -1
+        self._last_of: dict[int, _Attempt] = {}
+        """By connection, its last command of this turn. Commands of different turns never overlap."""
+        self._received: list[int] = []
+        self.received_bytes = 0
+        """The kept replies that the next ticket acknowledges, and their length."""
+        self.held: list[Job] | None = None
+        """From the first failure on: the commands that wait for the next series (rule 1)."""
+
+    def add(self, attempt: _Attempt, turn_number: int) -> None:
+        number = attempt.number = self._last_number = self._last_number + 1
+        self.open[number] = attempt
+        if turn_number != self._turn_number:
+            self._turn_number, self._ticket = turn_number, self._next_ticket()
+            self._last_of.clear()
+        writes = attempt.is_write and (not attempt.words[0].startswith(b"@") or _may_write(attempt.words))
+        attempt.numbered = Numbered(self._ticket, number if writes else 0)
+        if connection := attempt.job.connection_id():
+            earlier = attempt.previous = self._last_of.get(connection)
+            self._last_of[connection] = attempt
+            while writes and earlier is not None and earlier.numbered is not None and not earlier.numbered.number:
+                earlier.numbered.number, earlier = earlier.number, earlier.previous  # Rule 3.
+
+    def _next_ticket(self) -> Ticket:
+        received, self._received, self.received_bytes = self._received, [], 0
+        floor = next(iter(self.open))
+        return Ticket(self._origin, self.number, floor, [number for number in received if number > floor])
+
+    def remove(self, attempt: _Attempt) -> None:
+        del self.open[attempt.number]
+        if attempt.numbered is not None and attempt.numbered.number:
+            self._received.append(attempt.number)
+            self.received_bytes += len(attempt.reply)
+        if not self.open:
+            self._last_of.clear()
+
+
+def _may_write(words: list[bytes]) -> bool:
+    """Internal commands count as writes even if they only read, or wait for a read such as XREAD."""
+    if words[0] == WAIT:
+        return any(may_write(inner) for inner in decode_wait(words[1]).commands.values())
+    return may_write(words)
+
+
+class Retries:
+    """The retries of this node's own commands."""
+
+    def __init__(self, operations: Operations, features: formats.Features, *, start: Callable[[Job], None]) -> None:
+        """`start` brings a command to its leader, or raises ClientError."""
+        self._operations = operations
+        self._coordinator = operations.coordinator
+        self._turn = operations.coordinator.turn
+        self._features = features
+        self._start = start
+        self._series: dict[int, _Series] = {}
+        """By group."""
+        self._last_series = 0
+        self._has_ledgers = False
+        self._is_acknowledging = False
+        self.running_count = 0
+        """How many series and reads wait for a retry."""
+
+    def patience_s(self) -> float:
+        return WAIT_TIMEOUTS * self._coordinator.request_timeout_s
+
+    def _run(self, job: Job, *, refusal: bytes = b"") -> None:
+        """Start a command again. If its time is up, it fails with the leader's last refusal, if there was one."""
+        if job.held_since + self.patience_s() <= self._turn.now:
+            job.reply = refusal or SILENT_LEADER.reply() * job.count()
+            job.finish()
+            return
+        try:
+            self._start(job)
+        except ClientError as error:
+            job.fail(error)
+
+    # --- Eventually consistent databases.
+
+    def repeats_read(self, job: Job, *, reply: bytes, leader: NodeId) -> bool:
+        """Return whether a command that has failed at another node is sent again."""
+        table = self._coordinator.table
+        if not job.is_repeatable() or table.routes[job.partition].is_linearizable:
+            return False
+        has_other_leader = table.first_live[job.partition] != leader
+        if not (reply.startswith((TIMED_OUT, TOO_LATE)) or (has_other_leader and blames_cluster(reply))):
+            return False
+        job.held_since = job.held_since or self._turn.now
+        self.running_count += 1
+        self._operations.start(self._read_again(job, reply))
+        return True
+
+    def _read_again(self, job: Job, failure: bytes) -> Steps:
+        yield Pause(self._turn.now + PAUSE_S)
+        self.running_count -= 1
+        if job.is_repeatable():
+            job.hops_count, job.write_by = 0, math.inf
+            self._run(job, refusal=failure)
+        else:
+            job.reply = failure
+            job.finish()
+        return b""
+
+    # --- Linearizable databases.
+
+    def takes(self, job: Job) -> bool:
+        """Number a command of this node for its group, and start or hold it. Returns False if it gets no number."""
+        if job.numbered is not None or job.hops_count or job.words[0] == CLOSE:
+            return False
+        if not self._has_ledgers:
+            self._has_ledgers = self._features.want(formats.LEDGERS)
+            if not self._has_ledgers:
+                return False
+        series = self._series_of(self._coordinator.table.ring.group_of(job.partition))
+        if series.held is not None:
+            job.held_since = job.held_since or self._turn.now
+            series.held.append(job)
+            return True
+        attempt = _Attempt(self, job, series, self._turn.now)
+        series.add(attempt, self._turn.number)
+        try:
+            self._start(attempt)
+        except ClientError:
+            series.remove(attempt)
+            raise
+        return True
+
+    def _series_of(self, group: int) -> _Series:
+        series, coordinator = self._series.get(group), self._coordinator
+        shards = coordinator.table.ring.shards if is_shard(group) else 0
+        if series is None or series.shards != shards:
+            # The first number comes from the clock, so that it is above those of this node's earlier processes.
+            number = self._last_series = (self._last_series or coordinator.clock.next()) + 1
+            series = self._series[group] = _Series(coordinator.me, group=group, number=number, shards=shards)
+        return series
+
+    def on_reply(self, attempt: _Attempt) -> None:
+        series, reply = attempt.series, attempt.reply
+        if series.held is not None:
+            return  # Rule 2.
+        if reply.startswith(b"-") and self._is_worth_retry(attempt):
+            series.held = []
+            self.running_count += 1
+            self._operations.start(self._recover(series, since=self._since(attempt)))
+            return
+        series.remove(attempt)
+        if attempt.previous is not None and not denies_effect(reply):
+            attempt.overtake_earlier()
+        if series.received_bytes > UNACKNOWLEDGED_BYTES_MAX and not self._is_acknowledging:
+            self._is_acknowledging = True
+            self._operations.start(self._acknowledge())
+        attempt.deliver(reply)
+
+    def _since(self, attempt: _Attempt) -> float:
+        """Return from when the time for retries counts: from the first refused try, or from the first lost reply."""
+        return attempt.began if denies_effect(attempt.reply) else attempt.job.held_since or self._turn.now
+
+    def _is_worth_retry(self, attempt: _Attempt) -> bool:
+        if not blames_cluster(attempt.reply) or not self._may_have_leader(attempt.series):
+            return False
+        return not denies_effect(attempt.reply) or self._turn.now < attempt.began + self.patience_s()
+
+    def _may_have_leader(self, series: _Series) -> bool:
+        """Return whether a group still exists, and this node sees a majority of its replicas."""
+        table = self._coordinator.table
+        partitions = table.ring.deciding.get(series.group)
+        if partitions is None or (is_shard(series.group) and table.ring.shards != series.shards):
+            return False
+        return table.routes[partitions[0]].has_quorum()
+
+    def _recover(self, series: _Series, *, since: float) -> Steps:
+        """Find out which commands of a series have run, and send the others again."""
+        ledger = yield from self._close(series, until=since + self.patience_s())
+        self.running_count -= 1
+        if self._series.get(series.group) is series:
+            del self._series[series.group]
+        if ledger is not None and ledger.series != series.number:
+            # An earlier process of this node had a faster clock. So the group has run no command of this series.
+            self._last_series, ledger = max(self._last_series, ledger.series), Ledger(series.number)
+        attempts, held, series.open = list(series.open.values()), series.held or [], {}
+        for attempt in attempts:
+            attempt.job.held_since = attempt.job.held_since or since
+            if ledger is not None and attempt.number in ledger.replies:
+                attempt.overtake_earlier()
+        for attempt in attempts:
+            if reply := _outcome(attempt, ledger):
+                attempt.deliver(reply)
+            else:
+                self._run(attempt.job, refusal=attempt.reply if denies_effect(attempt.reply) else b"")
+        for job in held:
+            self._run(job)
+        return b""
+
+    def _close(self, series: _Series, *, until: float) -> Generator[Step, Any, Ledger | None]:
+        """Return the ledger of a series, or None if no leader has closed it in time."""
+        words = [CLOSE, key_of_group(series.group), self._coordinator.me.encode(), b"%d" % series.number]
+        while True:
+            yield Pause(self._turn.now + PAUSE_S)
+            if not self._may_have_leader(series):
+                return None
+            (reply,) = yield Lead([words])
+            if not reply.startswith(b"-"):
+                ledger: Ledger = _decode_ledger(blobs_in(reply)[0])
+                return ledger
+            if self._turn.now >= until:
+                return None
+
+    def _acknowledge(self) -> Steps:
+        """Let leaders drop long replies. Otherwise each proposal of another node's clients would carry them."""
+        yield Pause(self._turn.now + QUIET_S)
+        self._is_acknowledging = False
+        groups = [each.group for each in self._series.values() if each.received_bytes > UNACKNOWLEDGED_BYTES_MAX]
+        if groups:
+            yield Lead([[BARRIER, key_of_group(group)] for group in groups])
+        return b""
+
+
+def _outcome(attempt: _Attempt, ledger: Ledger | None) -> bytes:
+    """Return the reply to a command of a closed series, or nothing if the command has to be sent again."""
+    kept = None if ledger is None else ledger.replies.get(attempt.number)
+    if kept:
+        return kept
+    if ledger is None or kept is not None or attempt.number <= ledger.dropped:
+        if attempt.reply and not (kept is not None and blames_cluster(attempt.reply)):
+            return attempt.reply
+        return TIMED_OUT if kept is None else _NOT_KEPT
+    if attempt.words[0] == WAIT:
+        return ELSEWHERE
+    return _OVERTAKEN if attempt.is_overtaken else b""

@@ -1,0 +1,246 @@
+"""Commands of a linearizable database run once and get their replies, although the leader fails or replies are lost."""
+
+from __future__ import annotations
+
+import pytest
+
+from respkv.consensus import ledgers
+from respkv.consensus.ballots import Kind, ledgers_in
+from respkv.consensus.ledgers import AGE_MAX_S, ENTRY_BYTES, Ledgers, keep
+from respkv.consensus.tickets import Ticket
+from respkv.transport import frames
+from tests.simulation.ballot_scene import BallotScene
+from tests.simulation.scene import Scene
+
+DOUBLE = "EVAL return(redis.call('INCRBY',KEYS[1],2)) 1 k"
+
+
+class Lab:
+    """Three nodes: the leader, the client's node, and a third one."""
+
+    def __init__(self, **scenario) -> None:
+        self.scene = scene = BallotScene(**scenario)
+        self.leader, self.third, self.origin = scene.replicas
+        assert scene.call(self.origin, "SET k 10") == b"OK"
+        scene.rest()
+
+    def lose_replies(self):
+        return self.scene.trap(lambda m: (m.source, m.target, m.kind) == (self.leader, self.origin, frames.RESULT))
+
+    def delay_commands(self):
+        return self.scene.trap(lambda m: m.source == self.origin and m.kind == frames.REQUEST and b"INCR" in m.body)
+
+    def kept(self) -> list[bytes]:
+        """Return the replies in the proposals of the running nodes."""
+        proposals = [node.local.acceptor.proposal(self.scene.group) for _, node in self.scene.world.nodes()]
+        return [reply for each in proposals for one in ledgers_in(each).values() for reply in one.replies.values()]
+
+    def fail_after(self, *lines: str, how: str = "kill") -> list[object]:
+        """Let the leader run commands, and fail before its replies arrive."""
+        self.lose_replies()
+        reader = self.scene.begin(self.origin, *lines)
+        self.scene.run(0.03)
+        process = self.scene.process(self.leader)
+        process.kill() if how == "kill" else process.stop(2.0)
+        return self.scene.end(reader)
+
+
+@pytest.mark.slow_cases
+@pytest.mark.parametrize(("how", "shards"), [("kill", 0), ("pause", 0), ("kill", 4)])
+def test_a_pipeline_whose_replies_are_lost_runs_once(how: str, shards: int) -> None:
+    lab = Lab(shards=shards)
+    assert lab.fail_after("GET k", "INCR k", "GET k", DOUBLE, DOUBLE, how=how) == [b"10", 11, b"11", 13, 15]
+    lab.scene.run(3.0)
+    assert lab.scene.call(lab.third, "GET k") == b"15"
+
+
+@pytest.mark.slow
+def test_a_transaction_whose_reply_is_lost_runs_once() -> None:
+    lab = Lab()
+    assert lab.fail_after("MULTI", "INCR k", "RPUSH l a", "EXEC")[-1] == [11, 1]
+    assert lab.scene.call(lab.third, "LLEN l") == 1
+
+
+@pytest.mark.slow
+def test_a_blocked_pop_whose_reply_is_lost_gets_its_element() -> None:
+    lab = Lab()
+    scene, workers = lab.scene, [lab.scene.begin(lab.origin, "BLPOP l 0") for _ in range(2)]
+    scene.run(0.1)
+    lab.lose_replies()
+    assert scene.call(lab.third, "RPUSH l a") == 1
+    scene.process(lab.leader).kill()
+    scene.run(1.0)
+    assert scene.call(lab.third, "RPUSH l b") == 1
+    assert [scene.end(worker) for worker in workers] == [[[b"l", b"a"]], [[b"l", b"b"]]]
+
+
+@pytest.mark.slow
+def test_a_late_original_does_not_run() -> None:
+    lab = Lab()
+    scene, trap = lab.scene, lab.delay_commands()
+    reader = scene.begin(lab.origin, "INCR k")
+    scene.run(0.1)
+    trap.remove()
+    assert scene.end(reader) == [11]
+    trap.deliver()
+    scene.run(0.5)
+    assert scene.call(lab.third, "GET k") == b"11"
+
+
+@pytest.mark.slow
+def test_a_write_of_the_leaders_own_client_survives_a_lost_ballot() -> None:
+    lab = Lab()
+    scene = lab.scene
+    trap = scene.trap(lambda message: message.asks(Kind.PROPOSE))
+    reader = scene.begin(lab.leader, "INCR k", "GET k")
+    scene.run(1.2)
+    trap.remove()
+    assert scene.end(reader) == [11, b"11"]
+
+
+@pytest.mark.slow
+def test_a_reply_that_is_too_long_to_keep_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ledgers, "REPLY_BYTES_MAX", 6)
+    lab = Lab()
+    lab.lose_replies()
+    reader = lab.scene.begin(lab.origin, "GETSET k 1")
+    lab.scene.run(0.03)
+    lab.scene.process(lab.leader).kill()
+    assert lab.scene.end(reader) == ["TIMEOUT"]
+    assert "was carried out" in str(reader.replies[1])
+    assert lab.scene.call(lab.third, "GET k") == b"1"
+
+
+@pytest.mark.slow
+def test_no_reply_stays_at_rest() -> None:
+    lab = Lab()
+    assert lab.kept() == [b"+OK\r\n"] * 3
+    lab.scene.process(lab.leader).kill()
+    lab.scene.skew(lab.third, -200)
+    lab.scene.run(AGE_MAX_S + 3)
+    assert lab.kept() == []
+
+
+@pytest.mark.slow
+def test_the_first_command_switches_an_upgraded_cluster() -> None:
+    lab = Lab(first_format=8)
+    assert lab.scene.node(0).cluster.ring.format == 9
+    assert lab.fail_after("INCR k") == [11]
+
+
+def ledgers_with(**lengths: int) -> Ledgers:
+    kept = Ledgers({})
+    for origin, length in lengths.items():
+        keep(kept.admit(Ticket(origin, 5, 1, []), 0.0), 1, b"x" * length)
+    return kept
+
+
+def test_tickets_acknowledge_replies_and_end_earlier_series() -> None:
+    kept = ledgers_with(a=1)
+    ledger = kept.by_origin["a"]
+    for number in (2, 3, 4):
+        keep(ledger, number, b"x")
+    assert list(kept.admit(Ticket("a", 5, 2, [3]), 0.0).replies) == [2, 4]
+    assert kept.admit(Ticket("a", 4, 9, []), 0.0).is_closed
+    assert (ledger.is_closed, len(ledger.replies)) == (False, 2)
+    assert not kept.admit(Ticket("a", 6, 1, []), 0.0).is_closed
+    assert ledger.is_closed
+    assert not kept.close("a", 5, 0.0).is_closed
+
+
+def test_the_longest_replies_make_room_and_old_ones_leave_a_mark() -> None:
+    kept = ledgers_with(a=100, b=300, gone=200)
+    kept.trim(1.0, members={"a", "b"}, room_bytes=300 + 3 * ENTRY_BYTES)
+    assert [len(each.replies[1]) for each in kept.by_origin.values()] == [100, 0, 200]
+    kept.trim(AGE_MAX_S, members={"a", "b"}, room_bytes=1000)
+    assert {origin: (each.dropped, each.replies) for origin, each in kept.by_origin.items()} == {
+        "a": (1, {}),
+        "b": (1, {}),
+    }
+
+
+# --- Eventually consistent databases.
+
+
+def lose_leader_of(scene: BallotScene, key: str, *lines: str, after: tuple[str, ...] = ()) -> list[object]:
+    """Kill the leader of a key in database 0, after it has run commands whose replies were lost."""
+    leader, _, origin = scene.replicas_in_0(key)
+    scene.trap(lambda m: (m.source, m.target, m.kind) == (leader, origin, frames.RESULT))
+    reader = scene.send(origin, *lines)
+    scene.run(0.03)
+    scene.ask(leader, *after) if after else None
+    scene.process(leader).kill()
+    scene.wait_until(lambda: not reader.waiting, step_s=0.01, within_s=3.0)
+    return [str(reply).split()[0] if isinstance(reply, Exception) else reply for reply in reader.replies]
+
+
+class Available(BallotScene):
+    def replicas_in_0(self, key: str) -> list[int]:
+        return Scene.replicas(self, key, "")
+
+
+def test_a_read_is_repeated_unless_its_pipeline_writes_the_key_behind_it() -> None:
+    scene = Available()
+    scene.ask(0, "HSET {t}a f 1", "HSET {t}b f 1")
+    replies = lose_leader_of(scene, "{t}", "HGET {t}a f", "HGET {t}a f", "HGET {t}b f", "HINCRBY {t}b f 1")
+    assert replies == [b"1", b"1", "TIMEOUT", "TIMEOUT"]
+
+
+POPS = {
+    "BRPOP q 0": ("LPUSH q a b", [b"q", b"a"], "LLEN q"),
+    "BLMPOP 0 1 q LEFT COUNT 2": ("RPUSH q a b c", [b"q", [b"a", b"b"]], "LLEN q"),
+    "BZPOPMAX q 0": ("ZADD q 1 a 2 b", [b"q", b"b", b"2"], "ZCARD q"),
+    "BZMPOP 0 1 q MIN COUNT 2": ("ZADD q 1 a 2 b 3 c", [b"q", [[b"a", b"1"], [b"b", b"2"]]], "ZCARD q"),
+}
+
+
+@pytest.mark.slow_cases
+@pytest.mark.parametrize("pop", POPS)
+def test_a_blocked_pop_whose_offer_is_lost_gets_its_elements(pop: str) -> None:
+    scene, (push, reply, count) = Available(), POPS[pop]
+    assert lose_leader_of(scene, "q", pop, after=(push,)) == [reply]
+    assert scene.ask(scene.replicas_in_0("q")[1], count) == [1]
+
+
+def lose_take(scene: Available, line: str, *, is_run: bool) -> object:
+    """Kill the leader of `q` while the take of a command is on its way there, or its reply on the way back."""
+    leader, _, origin = scene.replicas_in_0("q")
+    trap = scene.trap(lambda m: (m.source, m.target) == (origin, leader) and b"@release" in m.body)
+    reader = scene.send(origin, line)
+    scene.run(0.03)
+    scene.trap(lambda m: (m.source, m.target, m.kind) == (leader, origin, frames.RESULT))
+    trap.deliver() if is_run else trap.remove()
+    scene.run(0.03)
+    scene.process(leader).kill()
+    scene.wait_until(lambda: not reader.waiting, step_s=0.01, within_s=3.0)
+    return reader.replies[0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_run", [True, False])
+@pytest.mark.parametrize("pop", ["BRPOP q 0", "BZMPOP 0 1 q MIN COUNT 2"])
+def test_a_pop_whose_take_is_lost_removes_its_elements_once(pop: str, *, is_run: bool) -> None:
+    scene, (push, reply, count) = Available(), POPS[pop]
+    scene.ask(0, push)
+    assert lose_take(scene, pop, is_run=is_run) == reply
+    assert scene.ask(scene.replicas_in_0("q")[1], count) == [1]
+
+
+TAKES = {
+    "BLMOVE q {q}done LEFT LEFT 0": ("RPUSH q a", b"a"),
+    "XREADGROUP GROUP g c BLOCK 0 STREAMS q >": ("XADD q 1-1 f v", [[b"q", [[b"1-1", [b"f", b"v"]]]]]),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("line", TAKES)
+@pytest.mark.parametrize("lost", ["offer", "take"])
+def test_moves_and_consumers_get_their_element_or_an_error(line: str, lost: str) -> None:
+    scene, (push, reply) = Available(), TAKES[line]
+    if line.startswith("X"):
+        scene.ask(0, "XGROUP CREATE q g $ MKSTREAM")
+    if lost == "offer":
+        assert lose_leader_of(scene, "q", line, after=(push,)) == [reply]
+    else:
+        scene.ask(0, push)
+        assert "may still take effect" in str(lose_take(scene, line, is_run=True))
