@@ -85,10 +85,13 @@ class Ledgers:
 
     def trim(self, now: float, *, members: Container[NodeId], room_bytes: int) -> None:
         """Apply the limits before a proposal, which has room for so many bytes of replies."""
-        size = 0
+        size, self.trim_at = 0, math.inf
         for origin, ledger in list(self.by_origin.items()):
             replies = ledger.replies
-            if self._heard_at.setdefault(origin, now) + AGE_MAX_S > now:
+            drop_at = self._heard_at.setdefault(origin, now) + AGE_MAX_S
+            if drop_at > now:
+                if replies:
+                    self.trim_at = min(self.trim_at, drop_at)
                 size += ENTRY_BYTES * len(replies)
                 for reply in replies.values():
                     size += len(reply)
@@ -96,7 +99,6 @@ class Ledgers:
                 del self.by_origin[origin], self._heard_at[origin]
             elif replies:
                 ledger.dropped, ledger.replies = max(ledger.dropped, *replies), {}
-        self.trim_at = now + AGE_MAX_S if size else math.inf
         if size > min(room_bytes, BYTES_MAX):
             self._blank_longest(size - min(room_bytes, BYTES_MAX))
 

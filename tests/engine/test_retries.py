@@ -152,6 +152,7 @@ def test_the_longest_replies_make_room_and_old_ones_leave_a_mark() -> None:
     kept = ledgers_with(a=100, b=300, gone=200)
     kept.trim(1.0, members={"a", "b"}, room_bytes=300 + 3 * ENTRY_BYTES)
     assert [len(each.replies[1]) for each in kept.by_origin.values()] == [100, 0, 200]
+    assert kept.trim_at == AGE_MAX_S
     kept.trim(AGE_MAX_S, members={"a", "b"}, room_bytes=1000)
     assert {origin: (each.dropped, each.replies) for origin, each in kept.by_origin.items()} == {
         "a": (1, {}),
