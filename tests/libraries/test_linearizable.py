@@ -1,11 +1,12 @@
-"""Unchanged libraries on a linearizable database: database 0 of a cluster with `cluster-enabled no`."""
+"""Unchanged libraries on a linearizable database."""
 
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
 
-from tests.support.client_programs import PATIENT, running_program
+from tests.support.client_programs import PATIENT
+from tools import libraries
 from tools.cluster.harness import HOST, running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -33,11 +34,6 @@ def test_a_lock_of_redis_py_has_one_holder(urls):
         assert client.mget("count", "lock") == [b"30", None]
 
 
-@pytest.mark.parametrize(
-    "name", ["with_rq.py", "with_celery.py", pytest.param("with_bullmq.cjs", marks=pytest.mark.stock("node", "bullmq"))]
-)
-def test_a_queue_runs_its_jobs(urls, name, tmp_path):
-    with running_program(name, tmp_path, REDIS_URL=f"{urls[len(name) % 3]}/0") as program:
-        assert program.read() == "queued"
-        program.write("go on")
-        assert program.finish() == 0
+@pytest.mark.stock("node", "bullmq")
+def test_job_queues_run_each_job_once_while_the_leader_is_paused_and_killed(tmp_path):
+    assert all(libraries.run(tmp_path, rounds=1).values())

@@ -4,6 +4,6 @@
 `ledger` checks what the clients were told. `workloads` are locks, names, transfers and a queue, whose commands
 `histories` records for the linearizability checker, and `cluster_histories` through redis-py's cluster client.
 `probes` measure pauses. `matrix` runs the faults of `gray` against the `contenders`, and makes the tables.
-`celery_shop` is a Celery application. `clock.c` and `slow_disk.c` are preloaded into a node to shift its clock and to
-delay its reads.
+`queues` are applications of Celery, rq and BullMQ with default settings, and `celery_shop` is one for database 0.
+`clock.c` and `slow_disk.c` are preloaded into a node to shift its clock and to delay its reads.
 """

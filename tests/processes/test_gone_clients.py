@@ -1,0 +1,73 @@
+"""Nothing is popped for a client that has hung up, but a client that has only half-closed still gets its replies."""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+import socket
+
+import pytest
+
+from tools.cluster.harness import running_cluster, wait_until
+from tools.cluster.wire import packed
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+EVENTUAL, LINEARIZABLE = DATABASES = (1, 2)
+NIL = b"*-1\r\n"
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    directives = [f"--db{LINEARIZABLE}-consistency", "linearizable"]
+    with running_cluster(tmp_path_factory.mktemp("gone"), count=3, directives=directives) as cluster:
+        wait_until("it is founded", lambda: cluster[0].ring().linearizable == (LINEARIZABLE,))
+        yield cluster
+
+
+def ask(node, database, *words):
+    with node.connect() as wire:
+        return wire.ask_all([("SELECT", database), words])[1]
+
+
+def half_closed(node, database, command):
+    """Return the reply to an inline command, which is sent as by `printf ... | nc`."""
+    with node.connect() as wire:
+        assert wire.ask("SELECT", database) == b"OK"
+        wire.send(f"{command}\r\n".encode())
+        wire.socket.shutdown(socket.SHUT_WR)
+        return wire.bytes_until_close()
+
+
+@pytest.mark.parametrize("database", DATABASES)
+def test_a_half_closed_client_gets_what_is_popped_for_it(nodes, database):
+    for node in nodes.nodes:
+        assert half_closed(node, database, "RPUSH k a b") == b":2\r\n"
+        assert half_closed(node, database, "LPOP k") == b"$1\r\na\r\n"
+        # The wait may end before it has looked at the list, but then it leaves the element.
+        outcome = half_closed(node, database, "BLPOP k 0"), ask(node, database, "LPOP", "k")
+        assert outcome in {(packed("k", "b"), None), (NIL, b"b")}
+        assert database == EVENTUAL or outcome[0] != NIL
+        assert half_closed(node, database, "BLPOP k 0") == NIL
+
+
+def test_nothing_is_popped_for_workers_that_hang_up_while_their_node_is_paused(nodes):
+    nodes.wait_settled()
+    leaders = {int(nodes[0].ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", f"db{each}")[1]) for each in DATABASES}
+    paused, healthy, _ = sorted(nodes.nodes, key=lambda node: node.port in leaders)
+    with contextlib.ExitStack() as stack:
+        waiting, *unread = workers = [stack.enter_context(paused.connect()) for _ in range(3)]
+        for worker, database in zip(workers, (EVENTUAL, *DATABASES), strict=True):
+            assert worker.ask_all([("SELECT", database), ("CLIENT", "SETNAME", "worker")]) == [b"OK", b"OK"]
+        waiting.send(packed("BRPOP", "jobs", 0))
+        wait_until("the first worker waits", lambda: paused.info("clients")["blocked_clients"] == "1")
+        paused.signal(signal.SIGSTOP)
+        for database in DATABASES:
+            assert ask(healthy, database, "RPUSH", "jobs", "a", "b") == 2
+        for worker in unread:
+            worker.send(packed("BRPOP", "jobs", 0))
+    nodes.wait_seen_down(paused)
+    paused.signal(signal.SIGCONT)
+    wait_until("it has closed their connections", lambda: b"name=worker" not in paused.ask("CLIENT", "LIST"))
+    nodes.wait_ready()
+    assert [ask(paused, database, "LRANGE", "jobs", 0, -1) for database in DATABASES] == [[b"a", b"b"]] * 2
