@@ -35,6 +35,8 @@ Gray failures:
 
 `gray_scenario`  what a seed means with `--gray`, and what is promised during each fault
 `gray_probes`    clients that record for how long their keys are not served
+`gray_results`   the checks of their errors, counters and jobs
+`late_commands`  a fault that delays forwarded commands, or loses their replies
 `gray_run`       the course of such a seed, and its checks
 
 Mixed seeds:

@@ -25,6 +25,7 @@ GRAY_OF_LINKS = (
     *("dead-link-in", "dead-link-out", "blocked-link-in", "blocked-link-out", "refused-link", "dropping-port"),
     *("refusing-port", "no-dialling", "packet-loss", "packet-loss"),
 )
+GRAY_OF_SERIES = ("late-commands", "lost-replies") * 4
 
 
 class Faults:
@@ -256,7 +257,8 @@ class Faults:
             ratio = world.scenario.fault_length_ratio
             seconds = max(rng.uniform(*GRAY_S) * ratio, rng.uniform(0.3, 1.5))
             fault = GrayFault(world, rng, victim=victim, peer=rng.choice(others or [victim]), seconds=seconds)
-            fault.begin(rng.choice(GRAY_OF_A_NODE + GRAY_OF_LINKS * bool(others)))
+            of_links = GRAY_OF_LINKS + GRAY_OF_SERIES * (world.scenario.linearizable is not None)
+            fault.begin(rng.choice(GRAY_OF_A_NODE + of_links * bool(others)))
             for tenths in range(0, int(10 * seconds), 5):
                 world.schedule.after(tenths / 10, self._note_gray)
             self._heal_after(seconds / ratio, fault.heal)

@@ -6,6 +6,7 @@
   and each further loss doubles that.
 - the process: it dies, hangs, pauses for 0.3 to 1.5 s, runs a tenth of the time, flaps (also around the end of its
   probation), or has a long turn with or without heartbeats.
+- single messages: the commands of a linearizable database arrive late, or their replies are lost.
 - the machine: a sync of the log stalls, or the clock jumps by an hour or two days, on one node or on all.
 
 A quarter of the mixed seeds, and three in ten of the linearizable and regional seeds with faults, draw these faults
@@ -20,6 +21,7 @@ from functools import partial
 from typing import Final
 
 from respkv.node.membership.probation import PROBATION_MIN_S
+from respkv.simulation.late_commands import LateCommands
 from respkv.simulation.network import Pairs
 from respkv.simulation.process import Process
 from respkv.simulation.world import World
@@ -189,6 +191,14 @@ class GrayFault:
         for pair in self._all_inward + self._all_outward:
             loss[pair] = LOSS_RATIO
             self._healings.append(partial(loss.pop, pair, None))
+
+    # --- Single messages.
+
+    def late_commands(self) -> None:
+        self._healings.append(LateCommands(self._world.network, self._victim, loses_replies=False).end)
+
+    def lost_replies(self) -> None:
+        self._healings.append(LateCommands(self._world.network, self._victim, loses_replies=True).end)
 
     # --- Clocks.
 

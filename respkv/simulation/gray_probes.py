@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import math
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Final
 
 from respkv.simulation.clients import Connection
@@ -17,27 +17,41 @@ from respkv.simulation.world import World
 THINK_S: Final = (0.3, 1.2)
 RETRY_S: Final = 0.03
 HURRIED_PACKETS: Final = 2
-UNIQUE: Final = frozenset((b"INCR", b"LPOP"))
-"""The commands that must never give the same reply twice for one key."""
+READS: Final = frozenset((b"GET", b"LLEN"))
+BLOCKING_POPS: Final = (b"BLPOP", b"BRPOP", b"BLMPOP")
+INCREMENT: Final = b"return redis.call('INCR', KEYS[1])"
 
 
 class Probe:
     """Sends one packet at a time. It pauses after a success, and soon tries again after a failure."""
 
     def __init__(
-        self, world: World, process: Process, rng: random.Random, *, database: int, packet: Callable[[], Packet]
+        self,
+        world: World,
+        process: Process,
+        rng: random.Random,
+        *,
+        database: int,
+        packet: Callable[[], Packet],
+        think_s: tuple[float, float] = THINK_S,
     ) -> None:
         self._world = world
         self.process = process
         self._rng = rng
         self._database = database
         self._packet = packet
+        self._think_s = think_s
+        self.is_stopped = False
         self._connection: Connection | None = None
         self._answered: list[Request] = []
         self._due = math.inf
         self._hurried_count = 0
         self._first_unserved: Request | None = None
         self._longest: tuple[float, Request | None] = (0.0, None)
+
+    @property
+    def is_waiting(self) -> bool:
+        return self._connection is not None and self._connection.is_alive and bool(self._connection.waiting)
 
     def hurry(self) -> None:
         """Send the next packets without a pause. Seeds stay cheap because clients are only quick when it matters."""
@@ -50,7 +64,7 @@ class Probe:
 
     def _send(self, due: float) -> None:
         world, connection = self._world, self._connection
-        if due != self._due or (connection is not None and connection.is_alive and connection.waiting):
+        if due != self._due or self.is_waiting or self.is_stopped:
             return
         if self.process.node is None:
             self._send_after(THINK_S[0])
@@ -74,7 +88,7 @@ class Probe:
             return
         self._longest, self._first_unserved = self.longest_pause(), None
         self._hurried_count -= 1
-        self._send_after(0.0 if self._hurried_count > 0 else self._rng.uniform(*THINK_S))
+        self._send_after(0.0 if self._hurried_count > 0 else self._rng.uniform(*self._think_s))
 
     def longest_pause(self) -> tuple[float, Request | None]:
         """Return the longest time from a request to the next packet that succeeded, and that request."""
@@ -84,7 +98,7 @@ class Probe:
 
 
 class Packets:
-    """What probes send. Each tag stands for a counter, a queue, a string and a lock with the same replicas."""
+    """What probes send. Each tag stands for counters, lists, a string and a lock with the same replicas."""
 
     def __init__(self, tags: list[bytes], rng: random.Random) -> None:
         self._tags = tags
@@ -105,16 +119,33 @@ class Packets:
             return [[b"LPOP", tag + b"queue"] for tag in self._tags]
         return [[b"INCR", tag + b"counter"] for tag in self._tags]
 
+    def read(self) -> Packet:
+        return [[b"LLEN", self._tags[0] + b"queue"]]
+
+    @property
+    def jobs(self) -> bytes:
+        """The list for which workers wait."""
+        return self._tags[0] + b"jobs"
+
+    def push(self) -> Packet:
+        return [[b"RPUSH", self.jobs, b"%d" % next(self._numbers)]]
+
+    def pop(self) -> Packet:
+        name = self._rng.choice(BLOCKING_POPS)
+        return [[name, b"1", b"1", self.jobs, b"LEFT"] if name == b"BLMPOP" else [name, self.jobs, b"1"]]
+
+    @property
+    def own_counter(self) -> bytes:
+        """The key of `pipeline`, which only one client may send."""
+        return self._tags[0] + b"own"
+
+    def pipeline(self) -> Packet:
+        """Return reads between commands, scripts and transactions that increment their key."""
+        read, write = [b"GET", self.own_counter], [b"INCR", self.own_counter]
+        script = [b"EVAL", INCREMENT, b"1", self.own_counter]
+        parts = ([read], [read], [write], [script], [script, script], [[b"MULTI"], read, write, [b"EXEC"]])
+        return [words for part in self._rng.choices(parts, k=4) for words in part]
+
     def plain(self) -> Packet:
         key = self._tags[0] + b"string"
         return [[b"SET", key, b"%d" % next(self._numbers)] if self._rng.random() < 0.5 else [b"GET", key]]
-
-
-def repeated_results(requests: list[Request]) -> Iterator[str]:
-    """Yield the results of INCR and the popped elements that two requests have got."""
-    seen: dict[tuple[bytes, bytes, object], Request] = {}
-    for request in requests:
-        if request.words[0] in UNIQUE and request.outcome is Outcome.DONE and request.reply is not None:
-            first = seen.setdefault((request.prefix, request.words[1], request.reply), request)
-            if first is not request:
-                yield f"a result was given twice: {first}, and {request}"

@@ -8,24 +8,32 @@
 - naming: all healthy nodes of its region name a problem of the node.
 - results: with strict quorums or a linearizable database, no two clients get the same `INCR` result or element. No lock
   expires early.
-- the end: the node leads again.
+- errors: healthy nodes hide the fault in a linearizable database, and otherwise from reads and blocking pops, for as
+  long as they wait for a leader. A pipeline of a linearizable database runs once, and in its order.
+- jobs: each acknowledged push is delivered, still there, or explained by a pop that failed.
+- the end: the node leads again. Some seeds wait until no proposal has replies.
 """
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
 from respkv import formats
+from respkv.consensus.ledgers import AGE_MAX_S
 from respkv.databases import stored
+from respkv.engine.retries import WAIT_TIMEOUTS
 from respkv.ids import NodeId
 from respkv.node.turns import Departures
 from respkv.simulation.clients import Reader
 from respkv.simulation.gray_faults import GrayFault
-from respkv.simulation.gray_probes import Packets, Probe, repeated_results
+from respkv.simulation.gray_probes import Packets, Probe
+from respkv.simulation.gray_results import early_errors, kept_replies, miscounts, repeated_results, unexplained_jobs
 from respkv.simulation.gray_scenario import EARLIER_FORMAT, PROMISES
+from respkv.simulation.history import Request
 from respkv.simulation.process import Process
 from respkv.simulation.programs import Packet
 from respkv.simulation.world import World
@@ -37,6 +45,9 @@ LEAP_PAUSE_S: Final = 2.5
 RETURN_S: Final = 30.0
 """Enough for the probation after two relapses."""
 AFTER_RETURN_S: Final = 0.5
+DRAIN_S: Final = 5.0
+LEDGERS_RATIO: Final = 0.15
+"""The share of the seeds that wait until the ledgers are empty."""
 TAGS: Final = tuple(b"{%d}" % number for number in range(64))
 
 
@@ -57,6 +68,8 @@ class GrayRun:
         self._victim, self._peer = self._near[:2]
         self._probes: dict[Probe, float] = {}
         """Each with the longest pause that it may see."""
+        self._packets: dict[int, Packets] = {}
+        """By database."""
         self._unfit: dict[int, frozenset[NodeId]] = {}
         self._verdicts: dict[int, str] = {}
         """For each node that a healthy one has held for unfit: the first time."""
@@ -74,7 +87,8 @@ class GrayRun:
         tags = {database: self._choose_tags(database) for database in (self._available, self._linearizable)}
         leaders = self._leaders(self._peer, tags)
         for database, own in tags.items():
-            yield from self._start_probes(database, Packets(own, self._rng))
+            self._packets[database] = Packets(own, self._rng)
+            yield from self._start_probes(database, self._packets[database])
         for process in world.processes:
             process.on_turn = partial(self._on_turn, process, process.on_turn)
         self._hurry()
@@ -93,7 +107,19 @@ class GrayRun:
         schedule.run_until(schedule.now + AFTER_RETURN_S)
         yield from self._check_verdicts()
         yield from self._check_service()
+        for probe in self._probes:
+            probe.is_stopped = True
+        if world.wait(lambda: "waiting" * any(probe.is_waiting for probe in self._probes), DRAIN_S):
+            yield f"a client has no reply {DRAIN_S} s after the load"
         yield from self._check_results()
+        for database in tags if not self._scenario.has_earlier_release else ():
+            yield from self._check_errors(database)
+            if violation := world.wait(partial(self._unexplained_jobs, database), RETURN_S, step_s=0.5):
+                yield violation
+        if self._rng.random() < LEDGERS_RATIO and (
+            kept := world.wait(partial(kept_replies, world), AGE_MAX_S + DRAIN_S)
+        ):
+            yield f"at rest, {kept}"
 
     def _why_not_started(self) -> str:
         world = self._world
@@ -140,6 +166,15 @@ class GrayRun:
                 self._add_probe(process, database, packets.locks, pause_s=pause_s)
         if database == self._available:
             self._add_probe(self._peer, database, packets.plain, pause_s=PLAIN_PAUSE_S)
+            self._add_probe(self._rng.choice(self._near[1:3]), database, packets.read, pause_s=pause_s)
+        else:
+            # It takes several round trips, so the bound for one command does not apply.
+            self._add_probe(self._rng.choice(self._near[1:3]), database, packets.pipeline, pause_s=math.inf)
+        # Workers wait as long as the list is empty, and a push waits for the offers to a faulty node.
+        self._add_probe(self._rng.choice(self._near[:3]), database, packets.push, pause_s=math.inf)
+        for process in (self._peer, self._rng.choice(self._near[:3])):
+            worker = Probe(self._world, process, self._rng, database=database, packet=packets.pop, think_s=(0.0, 0.1))
+            self._probes[worker] = math.inf
 
     def _add_probe(self, process: Process, database: int, packet: Callable[[], Packet], *, pause_s: float) -> None:
         self._probes[Probe(self._world, process, self._rng, database=database, packet=packet)] = pause_s
@@ -222,3 +257,28 @@ class GrayRun:
         if not scenario.is_strict or scenario.has_earlier_release:
             requests = [request for request in requests if request.prefix == scenario.prefix(self._linearizable)]
         yield from repeated_results(requests)
+        key = self._packets[self._linearizable].own_counter
+        yield from miscounts(request for request in self._requests(self._linearizable) if key in request.words)
+
+    def _requests(self, database: int) -> list[Request]:
+        prefix = self._scenario.prefix(database)
+        return [each for each in self._world.history.requests if each.prefix == prefix and each.words[0] != b"SELECT"]
+
+    def _check_errors(self, database: int) -> Iterator[str]:
+        is_linearizable = database == self._linearizable
+        if is_linearizable and self._scenario.gray == "split-regions":
+            return  # The clients may be without a majority.
+        requests = [request for request in self._requests(database) if request.node != self._victim.index]
+        patience_s = WAIT_TIMEOUTS * self._world.settings.request_timeout / 1000
+        yield from early_errors(requests, is_linearizable=is_linearizable, patience_s=patience_s)
+
+    def _unexplained_jobs(self, database: int) -> str:
+        """Elements may be missing until the former leader has merged its copy with the others."""
+        key, reader = self._packets[database].jobs, Reader(self._world, self._peer)
+        reader.select(database)
+        (left,) = reader.ask([b"LRANGE", key, b"0", b"-1"])
+        reader.close()
+        if not isinstance(left, list):
+            return f"the jobs cannot be read: {left!r}"
+        requests = [request for request in self._requests(database) if key in request.words]
+        return unexplained_jobs(requests, left, is_linearizable=database == self._linearizable)

@@ -37,6 +37,8 @@ class Promise:
 
 _HARMLESS: Final = Promise(suspects=0, is_named=False, moves_keys=False)
 _OF_A_LINK: Final = Promise(seconds=4.0, suspects=2)
+_OF_A_SERIES: Final = replace(_HARMLESS, seconds=3.5, pause_s=2.0 + FAILOVER_S)
+"""A node waits two seconds for a reply before it asks for the ledger."""
 _OF_A_CLOCK: Final = Promise(seconds=13.0, moves_keys=False)
 """It lasts until a node would accept a jump that its peers confirm."""
 PROMISES: Final = {
@@ -64,6 +66,8 @@ PROMISES: Final = {
     "isolation": Promise(),
     # Each link of the victim may stall alone, which makes both its ends unfit.
     "packet-loss": Promise(seconds=SLOW_FAILOVER_S, suspects=None),
+    "late-commands": _OF_A_SERIES,
+    "lost-replies": _OF_A_SERIES,
     "clock-ahead": _OF_A_CLOCK,
     "clock-behind": _OF_A_CLOCK,
     # Nodes move their times in different rounds. After a jump of days, the last one closes its links.

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from respkv.consensus import ledgers
 from respkv.consensus.ballots import Kind, ledgers_in
 from respkv.consensus.ledgers import AGE_MAX_S, ENTRY_BYTES, Ledgers, keep
-from respkv.consensus.tickets import Ticket
+from respkv.consensus.tickets import Ledger, Ticket
+from respkv.coordinator.rpc import TIMED_OUT
+from respkv.databases import key_of_group
+from respkv.engine.forwarded import COMMANDS
 from respkv.transport import frames
 from tests.simulation.ballot_scene import BallotScene
 from tests.simulation.scene import Scene
@@ -30,10 +35,28 @@ class Lab:
     def delay_commands(self):
         return self.scene.trap(lambda m: m.source == self.origin and m.kind == frames.REQUEST and b"INCR" in m.body)
 
-    def kept(self) -> list[bytes]:
-        """Return the replies in the proposals of the running nodes."""
+    def delay_closing(self):
+        return self.scene.trap(lambda m: m.source == self.origin and m.kind == frames.REQUEST and b"@close" in m.body)
+
+    def run_without_incr(self, *lines: str):
+        """Let the leader run a pipeline except for its INCR. Returns the client, and the replies, which are held."""
+        commands, replies = self.delay_commands(), self.lose_replies()
+        reader = self.scene.begin(self.origin, *lines)
+        self.scene.run(0.02)
+        commands.remove()
+        (message,) = commands.caught
+        self.scene.deliver(replace(message, body=message.body.replace(b"INCR", b"NOPE")))
+        self.scene.run(0.03)
+        replies.remove()
+        return reader, [each for each in replies.caught if each.sequence == message.sequence]
+
+    def ledgers(self) -> list[Ledger]:
+        """Return the ledgers in the proposals of the running nodes."""
         proposals = [node.local.acceptor.proposal(self.scene.group) for _, node in self.scene.world.nodes()]
-        return [reply for each in proposals for one in ledgers_in(each).values() for reply in one.replies.values()]
+        return [ledger for each in proposals for ledger in ledgers_in(each).values()]
+
+    def kept(self) -> list[bytes]:
+        return [reply for ledger in self.ledgers() for reply in ledger.replies.values()]
 
     def fail_after(self, *lines: str, how: str = "kill") -> list[object]:
         """Let the leader run commands, and fail before its replies arrive."""
@@ -85,6 +108,103 @@ def test_a_late_original_does_not_run() -> None:
     trap.deliver()
     scene.run(0.5)
     assert scene.call(lab.third, "GET k") == b"11"
+
+
+@pytest.mark.slow
+def test_a_wait_of_a_closed_series_takes_nothing() -> None:
+    lab = Lab()
+    scene, worker = lab.scene, lab.scene.begin(lab.origin, "BLPOP l 0")
+    scene.run(0.1)
+    # The series is closed because of this command. The wait that replaces the first one is delayed.
+    commands = lab.delay_commands()
+    waits = scene.trap(lambda m: m.source == lab.origin and m.kind == frames.REQUEST and b"BLPOP" in m.body)
+    scene.begin(lab.origin, "INCR k")
+    scene.wait_until(lambda: waits.caught, within_s=3.0, step_s=0.01)
+    assert [ledger.is_closed for ledger in lab.ledgers()] == [True] * 3
+    assert scene.end(scene.begin(lab.third, "RPUSH l a", "LLEN l")) == [1, 1]
+    commands.remove()
+    waits.deliver()
+    assert scene.end(worker) == [[b"l", b"a"]]
+
+
+@pytest.mark.slow
+def test_new_commands_wait_until_the_series_is_closed() -> None:
+    lab = Lab()
+    scene, replies, closing = lab.scene, lab.lose_replies(), lab.delay_closing()
+    first = scene.begin(lab.origin, "INCR k")
+    scene.run(0.03)
+    replies.remove()
+    scene.wait_until(lambda: closing.caught, within_s=3.0, step_s=0.01)
+    second = scene.begin(lab.origin, "INCR k")
+    scene.run(0.05)
+    closing.deliver()
+    assert [scene.end(first), scene.end(second)] == [[11], [12]]
+
+
+@pytest.mark.slow
+def test_a_command_that_a_later_one_has_overtaken_is_refused() -> None:
+    lab = Lab()
+    reader, _ = lab.run_without_incr("INCR k", "SET k 20")
+    lab.scene.process(lab.leader).kill()
+    assert lab.scene.end(reader) == ["NOQUORUM", b"OK"]
+    assert lab.scene.call(lab.third, "GET k") == b"20"
+
+
+@pytest.mark.slow
+def test_a_read_that_ran_before_a_failed_write_is_repeated_behind_it() -> None:
+    lab = Lab()
+    reader, (failure, success) = lab.run_without_incr("INCR k", "GET k")
+    lab.scene.deliver(replace(failure, body=COMMANDS.encode_answer([(0, False, TIMED_OUT)])))
+    lab.scene.deliver(success)
+    assert lab.scene.end(reader) == [11, b"11"]
+
+
+@pytest.mark.slow
+def test_a_command_whose_reply_was_dropped_is_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ledgers, "AGE_MAX_S", 0.5)
+    lab = Lab()
+    replies, reader = lab.lose_replies(), lab.scene.begin(lab.origin, "INCR k")
+    lab.scene.run(0.03)
+    replies.remove()
+    assert lab.scene.end(reader) == ["TIMEOUT"]
+    assert lab.scene.call(lab.third, "GET k") == b"11"
+
+
+@pytest.mark.slow
+def test_a_node_learns_of_its_series_with_a_faster_clock() -> None:
+    lab = Lab()
+    scene = lab.scene
+    commands, reader = lab.delay_commands(), scene.begin(lab.origin, "INCR k")
+    scene.run(0.02)
+    commands.remove()
+    later = lab.ledgers()[0].series + 10**9
+    words = [b"@close", key_of_group(scene.group), scene.process(lab.origin).me.encode(), b"%d" % later]
+    scene.node(lab.third).operations.lead(words, None, lambda _: None, 2)
+    scene.call(lab.third, "GET k")
+    commands.deliver()
+    assert scene.end(reader) == [11]
+
+
+@pytest.mark.slow
+def test_replies_are_acknowledged_beside_a_blocked_pop_and_by_a_quiet_node() -> None:
+    lab = Lab()
+    scene, long = lab.scene, "x" * 5000
+    scene.begin(lab.origin, "BLPOP l 0")
+    assert [scene.call(lab.origin, "INCR k") for _ in range(3)] == [11, 12, 13]
+    assert set(lab.kept()) <= {b":12\r\n", b":13\r\n"}
+    scene.call(lab.origin, f"SET k {long}")
+    assert scene.call(lab.origin, "GETSET k 1") == long.encode()
+    scene.run(0.2)
+    assert scene.call(lab.third, "INCR k") == 2
+    scene.run(0.02)
+    assert max(map(len, lab.kept())) < len(long)
+
+
+@pytest.mark.slow
+def test_the_reply_of_a_script_that_only_publishes_is_kept() -> None:
+    lab = Lab()
+    assert lab.scene.call(lab.origin, "EVAL return(redis.call('PUBLISH','news','a')+7) 1 k") == 7
+    assert b":7\r\n" in lab.kept()
 
 
 @pytest.mark.slow
@@ -225,6 +345,36 @@ def test_a_pop_whose_take_is_lost_removes_its_elements_once(pop: str, *, is_run:
     scene.ask(0, push)
     assert lose_take(scene, pop, is_run=is_run) == reply
     assert scene.ask(scene.replicas_in_0("q")[1], count) == [1]
+
+
+@pytest.mark.slow
+def test_a_pop_whose_element_has_expired_before_the_take_waits_again() -> None:
+    scene = Available()
+    leader, _, origin = scene.replicas_in_0("q")
+    scene.ask(leader, "RPUSH q a", "PEXPIRE q 100")
+    takes = scene.trap(lambda m: m.source == origin and b"@release" in m.body)
+    worker = scene.send(origin, "BLPOP q 0")
+    scene.run(0.2)
+    assert takes.caught
+    takes.deliver()
+    scene.run(0.05)
+    scene.ask(leader, "RPUSH q b")
+    scene.run(0.1)
+    assert worker.replies == [[b"q", b"b"]]
+
+
+@pytest.mark.slow
+def test_an_offer_to_a_hung_node_goes_to_the_next_worker() -> None:
+    scene = Available()
+    leader, other, hung = scene.replicas_in_0("q")
+    scene.send(hung, "BLPOP q 0")
+    scene.run(0.05)
+    worker = scene.send(other, "BLPOP q 0")
+    scene.run(0.05)
+    scene.process(hung).stop(10.0)
+    scene.send(leader, "RPUSH q a")
+    scene.run(1.2)
+    assert worker.replies == [[b"q", b"a"]]
 
 
 TAKES = {

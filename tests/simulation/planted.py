@@ -36,6 +36,7 @@ from tests.datatypes import test_field_expiry_in_a_cluster as test_field_expiry
 from tests.datatypes import test_resets_in_a_cluster as test_resets
 from tests.datatypes import test_unions_in_a_cluster as test_unions
 from tests.engine import test_long_scripts_in_a_cluster as test_long_scripts
+from tests.engine import test_retries as retried
 from tests.leader import test_handover
 from tests.linearizable import test_linearizable_copies as decided
 from tests.linearizable import test_linearizable_leaders as leaders
@@ -81,6 +82,7 @@ from tests.simulation.bugs import (
     quorums,
     relays,
     repair,
+    retries,
     rings,
     seams,
     searches,
@@ -116,6 +118,7 @@ FILES = (
     quorums,
     relays,
     repair,
+    retries,
     rings,
     seams,
     searches,
@@ -371,6 +374,46 @@ SCENES: dict[str, Callable[[], None]] = {
     "marked node in a cut": test_moments.test_a_node_that_was_away_for_too_long_brings_no_deleted_key_into_a_restore,
     "cut of one region": test_moments.test_a_restore_has_the_writes_of_both_sides_of_a_cut,
     "start ignores notes": test_moments.test_a_write_after_a_restart_with_a_slow_clock_is_in_no_earlier_moment,
+    # Retries after the failure of a leader.
+    "reply misses its proposal": partial(retried.test_a_pipeline_whose_replies_are_lost_runs_once, "kill", 0),
+    "takeover forgets the ledgers": partial(retried.test_a_pipeline_whose_replies_are_lost_runs_once, "kill", 0),
+    "closed series runs": retried.test_a_late_original_does_not_run,
+    "wait of a closed series pops": retried.test_a_wait_of_a_closed_series_takes_nothing,
+    "closing is not decided": retried.test_a_wait_of_a_closed_series_takes_nothing,
+    "publishing is not decided": retried.test_the_reply_of_a_script_that_only_publishes_is_kept,
+    "replies never grow old": retried.test_the_longest_replies_make_room_and_old_ones_leave_a_mark,
+    "dropped reply leaves no mark": partial(
+        _with_monkeypatch, retried.test_a_command_whose_reply_was_dropped_is_not_repeated
+    ),
+    "reply of any length is kept": partial(
+        _with_monkeypatch, retried.test_a_reply_that_is_too_long_to_keep_is_reported
+    ),
+    "ledgers have no total limit": retried.test_the_longest_replies_make_room_and_old_ones_leave_a_mark,
+    "ledger of a former member stays": retried.test_the_longest_replies_make_room_and_old_ones_leave_a_mark,
+    "read before a write is not kept": partial(retried.test_a_pipeline_whose_replies_are_lost_runs_once, "kill", 0),
+    "pipelined scripts have no connection": partial(
+        retried.test_a_pipeline_whose_replies_are_lost_runs_once, "kill", 0
+    ),
+    "overtaken command is repeated": retried.test_a_command_that_a_later_one_has_overtaken_is_refused,
+    "next series begins early": retried.test_new_commands_wait_until_the_series_is_closed,
+    "reply counts while its series closes": retried.test_a_read_that_ran_before_a_failed_write_is_repeated_behind_it,
+    "only the floor acknowledges": retried.test_replies_are_acknowledged_beside_a_blocked_pop_and_by_a_quiet_node,
+    "quiet origin acknowledges nothing": retried.test_replies_are_acknowledged_beside_a_blocked_pop_and_by_a_quiet_node,
+    "series stays below an earlier process": retried.test_a_node_learns_of_its_series_with_a_faster_clock,
+    "read is not repeated": retried.test_a_read_is_repeated_unless_its_pipeline_writes_the_key_behind_it,
+    "read is repeated behind a write": retried.test_a_read_is_repeated_unless_its_pipeline_writes_the_key_behind_it,
+    "wait pops at once": partial(retried.test_a_blocked_pop_whose_offer_is_lost_gets_its_elements, "BRPOP q 0"),
+    "unanswered take delivers nothing": partial(
+        retried.test_a_pop_whose_take_is_lost_removes_its_elements_once, "BRPOP q 0", is_run=True
+    ),
+    "unanswered take is not repeated": partial(
+        retried.test_a_pop_whose_take_is_lost_removes_its_elements_once, "BRPOP q 0", is_run=False
+    ),
+    "element that is gone is delivered": retried.test_a_pop_whose_element_has_expired_before_the_take_waits_again,
+    "offer to a hung node stays": retried.test_an_offer_to_a_hung_node_goes_to_the_next_worker,
+    "unanswered move is repeated": partial(
+        retried.test_moves_and_consumers_get_their_element_or_an_error, "BLMOVE q {q}done LEFT LEFT 0", "take"
+    ),
     # Gray failures.
     "leader without other regions stays": partial(
         test_failover.test_healthy_nodes_serve_during_a_fault, "lost-regions"
