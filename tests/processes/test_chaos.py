@@ -10,6 +10,7 @@ import pytest
 from tests.processes.namespaces import UNSHARE
 from tests.support.client_programs import PATIENT
 from tools.cluster.harness import PATIENCE_S, ROOT
+from tools.faults.elements import count_elements
 from tools.faults.probes import Pause, Probe, longest_pause, missed_share
 
 
@@ -19,6 +20,13 @@ def test_a_pause_ends_with_the_first_success_of_any_later_probe():
     assert longest_pause(probes, ended_s=8) == Pause(2.125)
     assert missed_share(probes, ended_s=8) == pytest.approx(0.5)
     assert str(longest_pause([*probes, Probe(4)], ended_s=8)) == "> 4"
+
+
+def test_only_an_acknowledged_element_that_is_neither_popped_nor_queued_is_lost():
+    pushes = [*(Probe(0, succeeded_s=1) for _ in range(4)), Probe(0, error="TIMEOUT"), Probe(0, error="no reply")]
+    pops = [Probe(0, succeeded_s=1, result=[b"queue", b"%08d" % number]) for number in (0, 1, 1, 4)]
+    pops += [Probe(0, succeeded_s=1), Probe(0, error="no reply")]
+    assert count_elements(pushes=pushes, pops=pops, left=[b"00000003"]) == {"pushed": 4, "lost": 1, "twice": 1}
 
 
 @pytest.mark.cluster
@@ -36,6 +44,9 @@ def test_the_matrix_does_a_run_once_and_prints_its_row(tmp_path):
     ]
     (run,) = map(json.loads, path.read_text().splitlines())
     assert run["cells"]["respkv: linearizable"]["twice"] == 0
+    queue = run["queues"]["respkv: linearizable"]
+    assert queue["pushed"] > 0
+    assert queue["twice"] == 0
     assert outputs[0] == outputs[1]
-    assert outputs[0].count(b"| silent death |") == 2
+    assert outputs[0].count(b"| silent death |") == 4
     assert b"not measured" not in outputs[0]

@@ -86,6 +86,11 @@ class ClusterRecorder(Recorder):
                 raise self._give_up(error) from None
         return self._cluster
 
+    def send_together(self, commands: Sequence[Sequence[Word]]) -> None:
+        """Each call of the library is one operation, so this client sends the commands one by one."""
+        for words in commands:
+            self.execute_command(*words)
+
     def _exchange(self, commands: Sequence[Sequence[Word]], operation: Operation | None) -> Any:
         client, (words, *_) = self._client(), commands
         if operation is None:

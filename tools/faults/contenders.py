@@ -2,17 +2,28 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
 from tools import programs
 from tools.cluster.etcd import Etcd
 from tools.cluster.harness import wait_until
-from tools.faults.probes import Target, read_revision, resp
-from tools.faults.systems import DATABASE, Machine, RedisClusterSystem, Respkv, System, WithSentinel
+from tools.cluster.wire import errors_in
+from tools.faults.probes import NUMBER, Target, numbered, read_revision, resp
+from tools.faults.systems import (
+    ASK_FOR_MASTER,
+    DATABASE,
+    Machine,
+    RedisClusterSystem,
+    Respkv,
+    System,
+    WithSentinel,
+    look_up,
+)
 
 QUICK_MS = 1000
 """When Redis takes a node for down. It equals the election timeout of etcd."""
@@ -29,7 +40,10 @@ exec "$@"
 """
 """Links a new network namespace to that of its parent. The arguments are a name, an address and a command."""
 PUT = b'{"key": "cHJvYmU=", "value": "MQ=="}'
-PLAIN = "respkv: GET, SET"
+PLAIN, LED, LINEARIZABLE = "respkv: GET, SET", "respkv: INCR", "respkv: linearizable"
+IN_REGIONS, ON_DISK = "in two regions", "with more data than memory"
+"""The variants of a system that some faults need."""
+COLD_KEYS, COLD_BYTES = 3000, 1000
 
 
 class EtcdSystem(System):
@@ -62,6 +76,55 @@ class EtcdSystem(System):
         return Target(machine[0], request, read_revision, source=ROUTER)
 
 
+class TwoDatabases(Respkv):
+    """Database 0 is eventually consistent, and `DATABASE` is linearizable."""
+
+    def __init__(self, folder: Path, directives: Sequence[str], *, count: int = 3) -> None:
+        super().__init__(folder, [f"--db{DATABASE}-consistency", "linearizable", *directives], count=count)
+
+
+class TwoRegions(TwoDatabases):
+    """Three nodes in each of two regions, without a delay between them. The first three machines share a region."""
+
+    def __init__(self, folder: Path, directives: Sequence[str]) -> None:
+        super().__init__(folder, directives, count=6)
+        for index, node in enumerate(self.cluster.nodes):
+            node.region = "eu" if index < len(self.cluster.nodes) / 2 else "us"
+            node.arguments += ["--region", node.region]
+
+    def put_leader_first(self, key: str) -> None:
+        _, port = look_up(self.cluster[0], *ASK_FOR_MASTER[:2], f"db{DATABASE}")
+        leader = next(node for node in self.cluster.nodes if node.port == int(port))
+        self.machines.sort(key=lambda machine: (machine[0] is not leader, machine[0].region != leader.region))
+
+    def _first_leads(self, key: str) -> bool:
+        """Each region has its own leader for a key of database 0."""
+        (first,) = self.machines[0]
+        near = {node.port for node in self.cluster.region(first.region)}
+        ports = (each["port"] for each in first.whereabouts(key)["replicas"] if each["port"] in near)
+        return bool(next(ports) == first.port)
+
+
+class OnDisk(TwoDatabases):
+    """Most keys are only on disk."""
+
+    def __init__(self, folder: Path, directives: Sequence[str]) -> None:
+        super().__init__(folder, ["--maxmemory", "2mb", "--memtable-size", "1mb", *directives])
+
+    def prepare(self, tag: str) -> None:
+        keys = [numbered(_cold_key(tag), number) for number in range(COLD_KEYS)]
+        commands = [("SET", key, os.urandom(COLD_BYTES)) for key in keys]
+        for database in (DATABASE, 0):
+            with self.machines[0][0].connect() as wire:
+                wire.ask("SELECT", database)
+                wait_until("the keys are written", lambda wire=wire: not errors_in(wire.ask_all(commands)))  # type: ignore[misc]
+        self.cluster.wait_settled()
+
+
+def _cold_key(tag: str) -> bytes:
+    return tag.encode() + NUMBER
+
+
 Traffic = Callable[[System, str, Machine], list[Target]]
 """Returns the requests of a client on a machine, for the keys with a hash tag."""
 
@@ -79,6 +142,14 @@ def _linearizable(_: System, tag: str, machine: Machine) -> list[Target]:
     return [resp(machine[0], "INCR", f"counter{tag}", database=DATABASE)]
 
 
+def _with_cold_keys(traffic: Traffic, *, database: int) -> Traffic:
+    """Add a request that makes the leader load another key each time."""
+    return lambda system, tag, machine: [
+        *traffic(system, tag, machine),
+        resp(machine[0], "GETSET", _cold_key(tag), "value", database=database),
+    ]
+
+
 @dataclass(frozen=True)
 class Contender:
     """A system, its columns in the tables, and the programs that it needs."""
@@ -88,12 +159,28 @@ class Contender:
     columns: dict[str, Traffic]
     programs: tuple[str, ...] = ()
     has_shiftable_clock: bool = True
+    queues: dict[str, int] = field(default_factory=dict)
+    """The database of each column in the table of queues."""
+    variants: dict[str, Contender] = field(default_factory=dict)
 
+
+_COLUMNS: dict[str, Traffic] = {PLAIN: _plain, LED: _counter, LINEARIZABLE: _linearizable}
+_COLD_COLUMNS = {
+    **_COLUMNS,
+    LED: _with_cold_keys(_counter, database=0),
+    LINEARIZABLE: _with_cold_keys(_linearizable, database=DATABASE),
+}
+_QUEUES = {"respkv": 0, LINEARIZABLE: DATABASE}
 
 CONTENDERS = {
     "respkv": Contender(
-        lambda folder, more: Respkv(folder, [f"--db{DATABASE}-consistency", "linearizable", *more], count=3),
-        {PLAIN: _plain, "respkv: INCR": _counter, "respkv: linearizable": _linearizable},
+        TwoDatabases,
+        _COLUMNS,
+        queues=_QUEUES,
+        variants={
+            IN_REGIONS: Contender(TwoRegions, _COLUMNS, queues=_QUEUES),
+            ON_DISK: Contender(OnDisk, _COLD_COLUMNS, queues=_QUEUES),
+        },
     ),
     # Go reads the clock without the C library.
     "etcd": Contender(
@@ -103,10 +190,12 @@ CONTENDERS = {
         lambda folder, _: WithSentinel(folder, down_after_ms=QUICK_MS),
         {"Redis with Sentinel": _counter},
         ("redis-server",),
+        queues={"Redis with Sentinel": 0},
     ),
     "cluster": Contender(
         lambda folder, _: RedisClusterSystem(folder, down_after_ms=QUICK_MS),
         {"Redis Cluster": _counter},
         ("redis-server", "redis-cli"),
+        queues={"Redis Cluster": 0},
     ),
 }

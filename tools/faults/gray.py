@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tools.cluster.harness import NodeProcess
+from tools.faults.contenders import IN_REGIONS, ON_DISK
 from tools.faults.scenes import Clock, kill, signal_all
 from tools.faults.systems import Machine, System
 
@@ -54,16 +55,18 @@ class Fault:
     harm: Harm
     programs: tuple[str, ...]
     shifts_clock: bool
+    variant: str
+    """If this is not empty, only systems that have this variant can suffer the fault."""
 
 
 FAULTS: dict[str, Fault] = {}
 
 
-def fault(title: str, *programs: str, shifts_clock: bool = False) -> Callable[[Harm], Harm]:
+def fault(title: str, *programs: str, shifts_clock: bool = False, variant: str = "") -> Callable[[Harm], Harm]:
     """Add a row to the matrix. Its name is that of the function, which returns when the seconds have passed."""
 
     def add(harm: Harm) -> Harm:
-        FAULTS[harm.__name__.replace("_", "-")] = Fault(title, harm, programs, shifts_clock)
+        FAULTS[harm.__name__.replace("_", "-")] = Fault(title, harm, programs, shifts_clock, variant)
         return harm
 
     return add
@@ -118,6 +121,11 @@ def silent_death(stage: Stage, seconds: float) -> None:
     time.sleep(seconds)
 
 
+@fault("a pause of 1 s")
+def paused(stage: Stage, seconds: float) -> None:
+    _stutter(stage.victim, seconds, stopped_s=1.0, running_s=max(0.0, seconds - 1.0))
+
+
 @fault("a dead connection to it")
 def dead_connection_in(stage: Stage, seconds: float) -> None:
     _drop_connections(stage.system, source=stage.successor, target=stage.victim)
@@ -151,6 +159,13 @@ def pair_partitioned(stage: Stage, seconds: float) -> None:
     time.sleep(seconds)
 
 
+@fault("it alone loses the other region", variant=IN_REGIONS)
+def region_lost(stage: Stage, seconds: float) -> None:
+    far = [node.host for (node,) in stage.system.machines if node.region != stage.victim[0].region]
+    _drop(*(match for other in far for match in (f"-s {stage.host} -d {other}", f"-s {other} -d {stage.host}")))
+    time.sleep(seconds)
+
+
 @fault("hangs 4 s, runs 1 s")
 def flapping(stage: Stage, seconds: float) -> None:
     _stutter(stage.victim, seconds, stopped_s=4.0, running_s=1.0)
@@ -173,10 +188,11 @@ def mildly_slow(stage: Stage, seconds: float) -> None:
     _stutter(stage.victim, seconds, stopped_s=0.09, running_s=0.01)
 
 
-@fault("fsync stalls", "strace")
-def fsync_stalls(stage: Stage, seconds: float) -> None:
-    """A preloaded library would not reach etcd, which makes its own system calls."""
-    server, calls = stage.victim[0], "fsync,fdatasync"
+def _stall(server: NodeProcess, seconds: float, *, calls: str) -> str:
+    """Let some system calls hang, and return their trace.
+
+    A preloaded library would not reach etcd, which makes its own system calls.
+    """
     trace = server.folder.with_suffix(".trace")
     options = ["-f", "-qq", "-o", str(trace), "-e", f"trace={calls}", "-e", f"inject={calls}:delay_enter={STALL_US}"]
     tracer = subprocess.Popen(["strace", *options, "-p", str(server.pid)])
@@ -186,7 +202,19 @@ def fsync_stalls(stage: Stage, seconds: float) -> None:
     finally:
         tracer.kill()
         tracer.wait()
-    assert "sync(" in trace.read_text(), f"{server.name} has not called fsync"
+    return trace.read_text()
+
+
+@fault("fsync stalls", "strace")
+def fsync_stalls(stage: Stage, seconds: float) -> None:
+    assert "sync(" in _stall(stage.victim[0], seconds, calls="fsync,fdatasync"), "the server has not called fsync"
+
+
+@fault("its disk hangs, with more data than memory", "strace", variant=ON_DISK)
+def disk_hangs(stage: Stage, seconds: float) -> None:
+    """Writes still go to the page cache, as they do for a while when a network volume hangs."""
+    trace = _stall(stage.victim[0], seconds, calls="fsync,fdatasync,pread64")
+    assert "pread64(" in trace, "the server has not read from its disk"
 
 
 @fault("its clock jumps an hour ahead", "cc", shifts_clock=True)

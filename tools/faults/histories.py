@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Sequence
 from dataclasses import replace
@@ -83,6 +84,20 @@ class Recorder(redis.Redis):
         """Run commands between MULTI and EXEC."""
         operation = Operation(client="", transaction=[_encoded(words) for words in commands], invoked_s=0.0)
         return self._exchange([("MULTI",), *commands, ("EXEC",)], operation)
+
+    def send_together(self, commands: Sequence[Sequence[Word]]) -> None:
+        """Send commands as a pipeline, and record each as an operation."""
+        wire, invoked_s = self._connected(), time.monotonic()
+        client = f"{self.name}.{self._connections}"
+        operations = [Operation(client=client, words=_encoded(words), invoked_s=invoked_s) for words in commands]
+        with contextlib.suppress(OSError):
+            wire.send(b"".join(packed(*words) for words in commands))
+            for index, operation in enumerate(operations):
+                reply = wire.reply()
+                operations[index] = replace(operation, replied_s=time.monotonic(), reply=reply)
+        self.operations += [each for each in operations if not any(is_error(each.reply, word) for word in REDIRECTS)]
+        if not all(map(has_succeeded, operations)):
+            raise self._give_up("a command of a pipeline has failed")
 
     def _exchange(self, commands: Sequence[Sequence[Word]], operation: Operation | None) -> Any:
         """Send commands in one packet, and record the operation with the last reply."""

@@ -4,8 +4,8 @@ Each run has a process, a network namespace and a new cluster. A used cluster wo
 doubles its probation, and Redis delays its next failover.
 
 Two machines send probes, of which one is the *successor*: the next replica. The harmed machine has a client too, which
-counts only for results that were given twice. Lines of the file with other `--seconds`, `--directives` or
-RESPKV_COMPILED are ignored.
+counts only for results that were given twice. The two machines also use a queue, in the systems that have one. Lines of
+the file with other `--seconds`, `--directives` or RESPKV_COMPILED are ignored, and so are those without queues.
 """
 
 from __future__ import annotations
@@ -17,12 +17,13 @@ import math
 import multiprocessing
 import multiprocessing.connection
 import os
+import resource
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from multiprocessing.process import BaseProcess
 from pathlib import Path
 from random import SystemRandom
@@ -31,8 +32,9 @@ from typing import Any, NamedTuple
 from respkv.cli.processes import dying_with
 from tools import programs
 from tools.faults.contenders import CONTENDERS, PLAIN, Contender
+from tools.faults.elements import Queue
 from tools.faults.gray import FAULTS, Fault, Stage
-from tools.faults.probes import SLOW_S, Pause, Prober, Target, longest_pause, missed_share, probing
+from tools.faults.probes import SLOW_S, Pause, Prober, Target, errors_since, longest_pause, missed_share, probing
 from tools.faults.scenes import Clock
 
 CLONE_NEWUSER, CLONE_NEWNET = 0x10000000, 0x40000000
@@ -56,6 +58,13 @@ class Run(NamedTuple):
     fault: str
     system: str
 
+    def contender(self) -> Contender | None:
+        """Return the system as the fault needs it, or None if it cannot suffer the fault."""
+        fault, contender = FAULTS[self.fault], CONTENDERS[self.system]
+        if fault.shifts_clock and not contender.has_shiftable_clock:
+            return None
+        return contender.variants.get(fault.variant) if fault.variant else contender
+
 
 def _isolate() -> None:
     """Move this process into a new network namespace, in which it is root."""
@@ -69,13 +78,14 @@ def _isolate() -> None:
 
 
 def _cell(prober: Prober, *, healthy: Sequence[Target], of_victim: Sequence[Target], began_s: float) -> dict[str, Any]:
-    """Return the figures of the client that fared worst, and how many results all clients together got twice."""
+    """Return the figures of the client that fared worst, and the errors and doubled results of all together."""
     series = [[probe for probe in prober.probes[target] if probe.sent_s >= began_s] for target in healthy]
     results = [probe.result for target in (*healthy, *of_victim) for probe in prober.probes[target]]
     numbers = [each for each in results if isinstance(each, int)]
     return {
         "pause": max(longest_pause(each, ended_s=prober.ended_s) for each in series),
         "missed": max(missed_share(each, ended_s=prober.ended_s) for each in series),
+        "errors": errors_since([probe for target in healthy for probe in prober.probes[target]], began_s),
         "twice": len(numbers) - len(set(numbers)),
         "succeeded": sum(probe.succeeded_s < math.inf for each in series for probe in each),
     }
@@ -90,8 +100,11 @@ def _play(fault: Fault, contender: Contender, folder: Path, settings: Settings) 
         system.start()
         system.put_leader_first("counter")
         tag = system.tag_led_by_first()
+        system.prepare(tag)
+        homes = system.machines[1 : 1 + HEALTHY_CLIENTS]
+        queues = {name: Queue(system, f"queue{tag}", homes, database=at) for name, at in contender.queues.items()}
         healthy = {
-            column: [each for home in system.machines[1 : 1 + HEALTHY_CLIENTS] for each in traffic(system, tag, home)]
+            column: [each for home in homes for each in traffic(system, tag, home)]
             for column, traffic in contender.columns.items()
         }
         # Without a client of its own, a leader that was replaced could hardly give a result twice.
@@ -99,17 +112,20 @@ def _play(fault: Fault, contender: Contender, folder: Path, settings: Settings) 
             column: [] if column == PLAIN else traffic(system, tag, stage.victim)
             for column, traffic in contender.columns.items()
         }
-        with probing([each for targets in (*healthy.values(), *of_victim.values()) for each in targets]) as prober:
+        timed = [each for targets in (*healthy.values(), *of_victim.values()) for each in targets]
+        with probing([*timed, *(each for queue in queues.values() for each in queue.targets)]) as prober:
             served_s = time.monotonic()
             # The fault must not begin in the same phase of the heartbeats each time.
             time.sleep(SystemRandom().uniform(0.5, 1.5))
             system.wait_first_leads(tag)
             began_s = time.monotonic()
             fault.harm(stage, settings.seconds)
+        elements = {name: queue.account(prober, began_s=began_s) for name, queue in queues.items()}
     cells = {name: _cell(prober, healthy=healthy[name], of_victim=of_victim[name], began_s=began_s) for name in healthy}
-    before = [probe for probes in prober.probes.values() for probe in probes if probe.sent_s >= served_s]
+    before = [probe for target in timed for probe in prober.probes[target] if probe.sent_s >= served_s]
     was_slow = any(probe.sent_s + SLOW_S < min(began_s, probe.succeeded_s) for probe in before)
-    return {"cells": cells, "delay_s": prober.delay_s, "disturbed": was_slow or prober.delay_s > SLOW_S}
+    is_disturbed = was_slow or prober.delay_s > SLOW_S
+    return {"cells": cells, "queues": elements, "delay_s": prober.delay_s, "disturbed": is_disturbed}
 
 
 def _summary(cells: Sequence[dict[str, Any]]) -> str:
@@ -122,6 +138,39 @@ def _missed(cells: Sequence[dict[str, Any]]) -> str:
     return f"{statistics.median_high(shares):.0f} ({max(shares):.0f})" + (f"; **{twice:,} twice**" if twice else "")
 
 
+def _total(cells: Sequence[dict[str, Any]], name: str) -> int:
+    return sum(count for cell in cells for count in cell[name].values())
+
+
+def _errors(cells: Sequence[dict[str, Any]]) -> str:
+    return f"{_total(cells, 'errors'):,}"
+
+
+def _elements(cells: Sequence[dict[str, Any]]) -> str:
+    lost, twice = (sum(cell[name] for cell in cells) for name in ("lost", "twice"))
+    counts = f"{lost:,} / {_total(cells, 'failed_pops'):,} / {_total(cells, 'failed_pushes'):,}"
+    return counts + (f"; **{twice:,} twice**" if twice else "")
+
+
+class Table(NamedTuple):
+    """A table of the output. `part` names the part of a run's line that has its cells."""
+
+    title: str
+    part: str
+    describe: Callable[[Sequence[dict[str, Any]]], str]
+
+    def columns(self, contender: Contender) -> list[str]:
+        return [*(contender.queues if self.part == "queues" else contender.columns)]
+
+
+TABLES = (
+    Table("longest pause, s", "cells", _summary),
+    Table("missed requests, %", "cells", _missed),
+    Table("errors", "cells", _errors),
+    Table("lost elements / failed pops / failed pushes", "queues", _elements),
+)
+
+
 class Matrix:
     """Some faults and systems, and a file with a line of JSON for each finished run."""
 
@@ -132,7 +181,7 @@ class Matrix:
         self._systems = systems
 
     def _finished(self) -> dict[Run, dict[str, Any]]:
-        lines = map(json.loads, self._path.read_text().splitlines())
+        lines = [line for line in map(json.loads, self._path.read_text().splitlines()) if "queues" in line]
         found = {Run(*line["run"]): line for line in lines if Settings(*line["settings"]) == self._settings}
         return {run: line for run, line in found.items() if run.fault in self._faults and run.system in self._systems}
 
@@ -143,8 +192,7 @@ class Matrix:
             for number in range(1, runs + 1)
             for fault in self._faults
             for system in self._systems
-            if (run := Run(number, fault, system)) not in finished
-            and (CONTENDERS[system].has_shiftable_clock or not FAULTS[fault].shifts_clock)
+            if (run := Run(number, fault, system)) not in finished and run.contender()
         ]
 
     def measure(self, *, runs: int, jobs: int, keep: Path | None) -> bool:
@@ -178,37 +226,44 @@ class Matrix:
 
     def _do(self, run: Run, keep: Path | None, parent: int) -> None:
         """Do a run in a process of its own, and append its result to the file."""
+        contender = run.contender()
+        assert contender
         _isolate()
         dying_with(parent)()
+        # Each probe that waits has a connection, which can be more than the usual limit of 1,024 files.
+        resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
         if keep:
             keep.mkdir(parents=True, exist_ok=True)
         with contextlib.ExitStack() as stack:
             base = keep or stack.enter_context(tempfile.TemporaryDirectory())
             folder = Path(tempfile.mkdtemp(prefix=f"{run.fault}-{run.system}-", dir=base)).resolve()
-            result = _play(FAULTS[run.fault], CONTENDERS[run.system], folder, self._settings)
+            result = _play(FAULTS[run.fault], contender, folder, self._settings)
         with self._path.open("a") as file:
             file.write(json.dumps({"run": run, "settings": self._settings, **result}) + "\n")
 
     def tables(self) -> str:
-        """Return the pauses and the missed requests, as tables in Markdown."""
+        """Return the pauses, the missed requests, the errors and the lost elements, as tables in Markdown."""
         finished = self._finished()
-        columns = [(system, column) for system in self._systems for column in CONTENDERS[system].columns]
         lines = []
-        for title, describe in (("longest pause, s", _summary), ("missed requests, %", _missed)):
+        for table in TABLES:
+            columns = [(system, column) for system in self._systems for column in table.columns(CONTENDERS[system])]
+            if not columns:
+                continue
             lines += [
-                f"| {' | '.join([title, *(column for _, column in columns)])} |",
+                f"| {' | '.join([table.title, *(column for _, column in columns)])} |",
                 "|---" * (1 + len(columns)) + "|",
             ]
             for fault in self._faults:
                 cells = [
-                    [line["cells"][column] for run, line in finished.items() if run[1:] == (fault, system)]
+                    [line[table.part][column] for run, line in finished.items() if run[1:] == (fault, system)]
                     for system, column in columns
                 ]
-                texts = [describe(each) if each else "not measured" for each in cells]
+                texts = [table.describe(each) if each else "not measured" for each in cells]
                 lines.append(f"| {' | '.join([FAULTS[fault].title, *texts])} |")
             lines.append("")
         delay_s = max((line["delay_s"] for line in finished.values()), default=0.0)
         disturbed = sum(line["disturbed"] for line in finished.values())
-        lines.append(f"Median (worst) of each cell. Longest delay of a client itself: {delay_s:.2f} s.")
+        lines.append("Pauses and shares are the median (worst) of a cell's runs. Counts are their sum.")
+        lines.append(f"Longest delay of a client itself: {delay_s:.2f} s.")
         lines.append(f"{disturbed} of {len(finished)} runs were disturbed by other load on the machine.")
         return "\n".join(lines)

@@ -15,7 +15,7 @@ import json
 import math
 import threading
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -30,8 +30,11 @@ from tools.cluster.wire import Word, is_error, packed
 INTERVAL_S = 0.05
 SLOW_S = 0.25
 """A probe that has not succeeded after this time counts as missed."""
-ABANDONED_S = 5.0
-"""This limits the number of connections. It delays no later probe."""
+ABANDONED_S = 10.0
+"""A probe without a reply fails after this time. That limits the number of connections, and delays no later probe.
+It is longer than respkv and etcd wait for a leader, so that their own errors are seen."""
+NUMBER = b"########"
+"""In a request, each probe replaces this with its own number."""
 IDLE_CONNECTIONS_MAX = 16
 
 Address = tuple[str, int]
@@ -96,6 +99,12 @@ class Probe:
     sent_s: float
     succeeded_s: float = math.inf
     result: object = None
+    error: str = ""
+    """Why it has failed: an error reply, a broken connection, or no reply."""
+
+
+def numbered(data: bytes, number: int) -> bytes:
+    return data.replace(NUMBER, b"%0*d" % (len(NUMBER), number))
 
 
 class Pause(NamedTuple):
@@ -125,8 +134,13 @@ def missed_share(probes: Sequence[Probe], *, ended_s: float) -> float:
     return sum(probe.succeeded_s > probe.sent_s + SLOW_S for probe in due) / max(1, len(due))
 
 
+def errors_since(probes: Sequence[Probe], began_s: float) -> Counter[str]:
+    """Count the errors by their text. A probe that was sent earlier counts if it may still have been waiting."""
+    return Counter(probe.error for probe in probes if probe.error and probe.sent_s >= began_s - SLOW_S)
+
+
 class Prober:
-    """Sends the probes of some targets, until `end` is called in another thread."""
+    """Sends the probes of some targets, until `end` is called in another thread. Then it waits for their replies."""
 
     def __init__(self, targets: Sequence[Target]) -> None:
         self.probes: dict[Target, list[Probe]] = {target: [] for target in targets}
@@ -150,21 +164,25 @@ class Prober:
                 now = time.monotonic()
                 for target, probes in self.probes.items():
                     probes.append(Probe(now))
-                    nursery.start_soon(self._send, target, probes[-1])
+                    nursery.start_soon(self._send, target, probes[-1], numbered(target.request, len(probes) - 1))
                 await trio.sleep(INTERVAL_S)
                 self.delay_s = max(self.delay_s, time.monotonic() - now - INTERVAL_S)
-            nursery.cancel_scope.cancel()
         for streams in self._idle.values():
             for stream in streams:
                 stream.socket.close()
 
-    async def _send(self, target: Target, probe: Probe) -> None:
+    async def _send(self, target: Target, probe: Probe, request: bytes) -> None:
         server = target.home.host, target.home.port
-        with contextlib.suppress(OSError, trio.BrokenResourceError), trio.move_on_after(ABANDONED_S):
-            if target.lookup:
-                server = target.lookup.server_in(await self._ask(target, server, packed(*target.lookup.command)))
-            probe.result = await self._ask(target, server, target.request)
-            probe.succeeded_s = time.monotonic()
+        try:
+            with trio.fail_after(ABANDONED_S):
+                if target.lookup:
+                    server = target.lookup.server_in(await self._ask(target, server, packed(*target.lookup.command)))
+                probe.result = await self._ask(target, server, request)
+                probe.succeeded_s = time.monotonic()
+        except trio.TooSlowError:
+            probe.error = "no reply"
+        except (OSError, trio.BrokenResourceError) as error:
+            probe.error = str(error) or type(error).__name__
 
     async def _ask(self, target: Target, server: Address, request: bytes) -> Any:
         """Return the reply. Raises OSError if that is an error."""

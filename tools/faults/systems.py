@@ -92,6 +92,9 @@ class System:
         """Return a hash tag whose keys in database 0 the first machine leads."""
         return next(tag for number in range(TAGS_TRIED) if self._first_leads(tag := f"{{{number}}}"))
 
+    def prepare(self, tag: str) -> None:
+        """Write the data that the probes for a hash tag expect."""
+
     def wait_first_leads(self, tag: str) -> None:
         wait_until("the first machine leads", partial(self._first_leads, tag))
 
@@ -100,6 +103,10 @@ class System:
 
     def counter(self, key: str, machine: Machine) -> Target:
         """Return how a client on a machine increments a key."""
+        return self.command(machine, "INCR", key)
+
+    def command(self, machine: Machine, name: str, key: str, *words: Word, database: int = 0) -> Target:
+        """Return how a client on a machine sends a command."""
         raise NotImplementedError
 
     def peer_ports(self, machine: Machine) -> list[int]:
@@ -218,8 +225,8 @@ class Respkv(System):
         told = self.machines[0][0].whereabouts(key)["replicas"]
         return bool(next(each["port"] for each in told if each["role"] == "primary") == self.machines[0][0].port)
 
-    def counter(self, key: str, machine: Machine) -> Target:
-        return resp(machine[0], "INCR", key)
+    def command(self, machine: Machine, name: str, key: str, *words: Word, database: int = 0) -> Target:
+        return resp(machine[0], name, key, *words, database=database)
 
     def greet(self, wire: Wire) -> bool:
         return bool(wire.ask("SELECT", self.database) == b"OK")
@@ -371,8 +378,8 @@ class WithSentinel(System):
         sentinel = self.sentinels[asking % len(self.sentinels)]
         return _master_in(look_up(sentinel, *ASK_FOR_MASTER))
 
-    def counter(self, key: str, machine: Machine) -> Target:
-        return resp(machine[-1], "INCR", key, lookup=Lookup(ASK_FOR_MASTER, _master_in))
+    def command(self, machine: Machine, name: str, key: str, *words: Word, database: int = 0) -> Target:
+        return resp(machine[-1], name, key, *words, database=database, lookup=Lookup(ASK_FOR_MASTER, _master_in))
 
     def peer_ports(self, machine: Machine) -> list[int]:
         """Replicas and Sentinels use the same ports as clients."""
@@ -473,9 +480,9 @@ class RedisClusterSystem(System):
         machines = list(self.machines)
         return self._servers(key, machines[asking % len(machines)][0])[0]
 
-    def counter(self, key: str, machine: Machine) -> Target:
+    def command(self, machine: Machine, name: str, key: str, *words: Word, database: int = 0) -> Target:
         lookup = Lookup(("CLUSTER", "SLOTS"), lambda slots: _servers_in(slots, key)[0])
-        return resp(machine[0], "INCR", key, lookup=lookup)
+        return resp(machine[0], name, key, *words, database=database, lookup=lookup)
 
     def _servers(self, key: str, asked: NodeProcess) -> list[Address]:
         return _servers_in(look_up(asked, "CLUSTER", "SLOTS"), key)

@@ -4,8 +4,9 @@ All clients do all four, on the same keys. With shards, each of several hash tag
 the application would notice, and runs the checker.
 
 Locks use redis-py's `Lock` and a script that issues fencing tokens, and names use SET NX. The queue uses RPUSH, LPOP
-and BLPOP. Transfers between three accounts use a script, or WATCH and MULTI. The application would notice a token, a
-name or a job that is given twice, and an MGET with a wrong sum.
+and BLPOP. Transfers between three accounts use a script, or WATCH and MULTI. Pipelines mix that script with reads
+of the accounts. The application would notice a token, a name or a job that is given twice, and an MGET with a wrong
+sum.
 
 The checker lets keys expire 0.1 seconds early or late, and at any time while clocks jump.
 """
@@ -29,6 +30,7 @@ from redis.lock import Lock
 from respkv.simulation.linearizability import Finding, Operation, check
 from respkv.simulation.one_redis import Script, Words
 from tools.cluster.harness import wait_until
+from tools.cluster.wire import Word
 from tools.faults.cluster_histories import ClusterRecorder
 from tools.faults.histories import TAG, TAG_START, FailedError, Recorder, has_succeeded
 from tools.faults.systems import Sharded, System
@@ -91,6 +93,7 @@ class Worker(threading.Thread):
 
     def run(self) -> None:
         tasks = [self._lock, self._claim_name, self._transfer, self._transfer_watching, self._audit, self._use_queue]
+        tasks.append(self._transfer_in_pipeline)
         try:
             while not self._enough.wait(self._random.uniform(0, 2 * PAUSE_S)):
                 self.client.return_home()
@@ -111,9 +114,17 @@ class Worker(threading.Thread):
     def _claim_name(self, keys: Keys) -> None:
         self.client.set(b"%b%d" % (keys.name, time.monotonic() // NAME_S), next(self._values), nx=True)
 
+    def _some_transfer(self, keys: Keys) -> Sequence[Word]:
+        return "EVAL", TRANSFER, 2, *self._random.sample(keys.accounts, 2), self._random.randint(1, AMOUNT_MAX)
+
     def _transfer(self, keys: Keys) -> None:
-        accounts, amount = self._random.sample(keys.accounts, 2), self._random.randint(1, AMOUNT_MAX)
-        self.client.execute_command("EVAL", TRANSFER, 2, *accounts, amount)
+        self.client.execute_command(*self._some_transfer(keys))
+
+    def _transfer_in_pipeline(self, keys: Keys) -> None:
+        """If a node retries the pipeline, a read must not see the transfers that follow it."""
+        reads: list[Sequence[Word]] = [("MGET", *keys.accounts), ("GET", self._random.choice(keys.accounts))]
+        commands = [*reads, self._some_transfer(keys), self._some_transfer(keys)]
+        self.client.send_together(self._random.sample(commands, len(commands)))
 
     def _transfer_watching(self, keys: Keys) -> None:
         payer, payee = self._random.sample(keys.accounts, 2)
