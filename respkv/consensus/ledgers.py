@@ -8,6 +8,8 @@ Rule 1: A reply enters the ledger in the proposal that has the write of its comm
 Rule 2: No command of a closed or an earlier series runs. Closing is decided like a write.
 Rule 3: A reply stays until its origin acknowledges it. If it is dropped for its age or size, the ledger records that.
 Rule 4: The ledgers are valid only under the ballot that has read them from the highest proposal.
+Rule 5: The messages of a script or a transaction stay with its reply until the leader has published them. An origin
+that finds them in its ledger, and has not got the reply, publishes them.
 """
 
 from __future__ import annotations
@@ -65,6 +67,8 @@ class Ledgers:
             replies.pop(number, None)
         if replies and min(replies) < floor:
             ledger.replies = {number: reply for number, reply in replies.items() if number >= floor}
+        if ledger.messages:
+            ledger.messages = {number: each for number, each in ledger.messages.items() if number in ledger.replies}
         return ledger
 
     def close(self, origin: NodeId, series: int, now: float) -> Ledger:
@@ -95,14 +99,20 @@ class Ledgers:
                 size += ENTRY_BYTES * len(replies)
                 for reply in replies.values():
                     size += len(reply)
+                for messages in ledger.messages.values():
+                    size += sum([ENTRY_BYTES + len(channel) + len(text) for _, channel, text in messages])
             elif origin not in members:
                 del self.by_origin[origin], self._heard_at[origin]
             elif replies:
-                ledger.dropped, ledger.replies = max(ledger.dropped, *replies), {}
+                ledger.dropped, ledger.replies, ledger.messages = max(ledger.dropped, *replies), {}, {}
         if size > min(room_bytes, BYTES_MAX):
             self._blank_longest(size - min(room_bytes, BYTES_MAX))
 
     def _blank_longest(self, excess_bytes: int) -> None:
+        """Make room. Messages go first, because the leader will probably publish them itself."""
+        for ledger in self.by_origin.values():
+            excess_bytes -= sum([len(message[2]) for messages in ledger.messages.values() for message in messages])
+            ledger.messages = {}
         kept = [
             (len(reply), origin, number)
             for origin, ledger in self.by_origin.items()

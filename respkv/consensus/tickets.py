@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from respkv.ids import NodeId
+from respkv.keyspace.events import Message
 
 
 class Ticket(msgspec.Struct, array_like=True):
@@ -27,6 +28,8 @@ class Ledger(msgspec.Struct, array_like=True):
     """Up to this number, a command without a reply may have run nevertheless."""
     replies: dict[int, bytes] = {}
     """By the number of their command. One that was too long to keep is empty."""
+    messages: dict[int, list[Message]] = {}
+    """What these commands publish, until a leader has done that."""
 
 
 class ProposalBody(msgspec.Struct, array_like=True):

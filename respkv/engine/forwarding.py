@@ -69,7 +69,7 @@ class Forwarding:
         self._executor = executor
         self._coordinator = operations.coordinator
         self._turn = operations.coordinator.turn
-        self._retries = Retries(operations, features, start=self.start)
+        self._retries = Retries(operations, features, start=self.start, publish=executor.publish)
         self._opened: dict[NodeId, list[Job]] = {}
         self._waits: dict[NodeId, list[Job]] = {}
         """Commands of this turn that may wait at their leader, and need a longer timeout."""

@@ -28,6 +28,7 @@ from respkv.databases import is_shard, key_of_group
 from respkv.engine.effects import may_write
 from respkv.errors import ClientError, NoQuorumError, Outcome, QuorumTimeoutError
 from respkv.ids import NodeId
+from respkv.keyspace.events import Event, Message
 from respkv.leader.internal_names import BARRIER, CLOSE, ELSEWHERE, WAIT
 from respkv.leader.jobs import Job
 from respkv.leader.waits import decode_wait
@@ -141,13 +142,21 @@ def _may_write(words: list[bytes]) -> bool:
 class Retries:
     """The retries of this node's own commands."""
 
-    def __init__(self, operations: Operations, features: formats.Features, *, start: Callable[[Job], None]) -> None:
+    def __init__(
+        self,
+        operations: Operations,
+        features: formats.Features,
+        *,
+        start: Callable[[Job], None],
+        publish: Callable[[list[Event | Message]], None],
+    ) -> None:
         """`start` brings a command to its leader, or raises ClientError."""
         self._operations = operations
         self._coordinator = operations.coordinator
         self._turn = operations.coordinator.turn
         self._features = features
         self._start = start
+        self._publish = publish
         self._series: dict[int, _Series] = {}
         """By group."""
         self._last_series = 0
@@ -277,6 +286,8 @@ class Retries:
             attempt.job.held_since = attempt.job.held_since or since
             if ledger is not None and attempt.number in ledger.replies:
                 attempt.overtake_earlier()
+                if not attempt.reply or blames_cluster(attempt.reply):
+                    self._publish([*ledger.messages.get(attempt.number, ())])
         for attempt in attempts:
             if reply := _outcome(attempt, ledger):
                 attempt.deliver(reply)

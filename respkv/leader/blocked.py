@@ -199,7 +199,7 @@ class BlockedCommands:
         taken = [key for key in job.keys if key in reserved or key in held_keys]
         if len(taken) == 1 and taken[0] not in held_keys and self._offers.are_shared(taken[0]):
             key = taken[0]
-            if self._offers.is_push_behind(job.words) and self._waits.has(key) and self._offers.spare_count(key) == 0:
+            if self._offers.is_push_behind(job.words) and self._offers.has_room_for_push(key):
                 return False
             if job.words[0] == WAIT:
                 wait = decode_wait(job.words[1])
@@ -320,7 +320,7 @@ class BlockedCommands:
                 served.append(take)
                 changed = changed + [key for key in take.keys if key not in changed]
         elif job.reply.startswith(b":") and self._offers.is_push_behind(job.words):
-            served.append(self._offers.delay_reply(job))
+            served.append(self._offers.delay_reply(job, has_waits=self._waits.has(job.keys[0])))
         if job.words[0] == ISOLATE and job.words[-1] in {BUSY, BUSY_FUNCTION}:
             # The commands that are already held get -BUSY too.
             self._is_released = True

@@ -11,10 +11,10 @@ Rule 2: A list has no more offers than elements.
 Rule 3: Takes run in the order of the offers, so the oldest client gets the first element. An earlier offer can stay
 open for longer than a request may take. So a waiting take ends with AGAIN after `REPEAT_S`, keeps its offer, and is
 retried.
-Rule 4: A push at the other end runs during the reservation if all elements are offered and further clients wait for the
-list. Its reply waits until the elements ahead of it are taken or their offers have ended, and counts those that are
-left. New waits can begin during the reservation too. Any other command is held, and so is each command behind a held
-one.
+Rule 4: A push at the other end runs during the reservation. Its reply counts the elements ahead of it that are left
+when the earlier offers have ended. If all elements are offered and further clients wait, a declined element goes to one
+of those, so the reply waits for that too. New waits can begin during the reservation. Any other command is held, and so
+is each command behind a held one.
 Rule 5: An offer may be declined. So a non-blocking probe (see `engine.plans.probes`) treats a list whose elements are
 all offered as empty only if older clients wait there. Otherwise its client might pop from a later key while this list
 has an element.
@@ -38,6 +38,8 @@ FROM_RIGHT: Final = b"/from-right"
 """The suffixes of tokens that can share a reservation. They are long, so that a script's random token cannot match."""
 OFFERS_MAX: Final = 64
 """The most offers of one list. A command that is held waits for all of them."""
+PUSHES_MAX: Final = 256
+"""The most pushes to one list whose replies wait for offers."""
 REPEAT_S: Final = 0.4
 """How long a take waits for earlier offers before its node has to retry it, and a push before it replies."""
 
@@ -45,9 +47,9 @@ REPEAT_S: Final = 0.4
 class _Push(Job):
     """Stands for a push in its batch, and replies once the write has its quorum and the length is known (rule 4)."""
 
-    __slots__ = ("_is_counted", "_is_written", "_push", "ahead_count", "behind_count", "until")
+    __slots__ = ("_is_counted", "_is_written", "_push", "ahead_count", "behind_count", "offers", "until")
 
-    def __init__(self, push: Job, *, ahead_count: int, until: float) -> None:
+    def __init__(self, push: Job, *, ahead_count: int, offers: list[bytes] | None, until: float) -> None:
         super().__init__(
             push.run, push.words, push.keys, is_write=True, is_blind=False, resp=push.resp, quorum=push.quorum
         )
@@ -59,6 +61,8 @@ class _Push(Job):
         """The elements that were pushed earlier and are still in the list."""
         self.behind_count = 0
         """The elements of this push and of later ones."""
+        self.offers = offers
+        """The tokens of the offers that its reply waits for. None stands for all that take an element ahead of it."""
         self.until = until
 
     def finish(self) -> None:
@@ -87,7 +91,7 @@ class Offers:
         self._early: dict[bytes, tuple[Job, float]] = {}
         """By token: a take, and until when it waits for earlier offers."""
         self._pushes: dict[bytes, list[_Push]] = {}
-        """By key, oldest first: the pushes whose lengths depend on open offers. `OFFERS_MAX` limits their number."""
+        """By key, oldest first: the pushes whose lengths depend on open offers."""
 
     def has_waiting(self) -> bool:
         """Return whether a take or a push waits for offers."""
@@ -109,6 +113,9 @@ class Offers:
         """Return whether a command pushes at the end of a list that is opposite to the offered elements."""
         end = self._end(words[1]) if len(words) > 2 else b""
         return bool(end) and words[0].upper() == (b"RPUSH" if end == FROM_LEFT else b"LPUSH")
+
+    def has_room_for_push(self, key: bytes) -> bool:
+        return len(self._pushes.get(key, ())) < PUSHES_MAX
 
     def _first(self, key: bytes) -> bytes:
         """Return the token of the oldest reservation of a key, or nothing."""
@@ -137,10 +144,12 @@ class Offers:
 
     # --- the replies of pushes (rule 4)
 
-    def delay_reply(self, push: Job) -> Job:
+    def delay_reply(self, push: Job, *, has_waits: bool) -> Job:
         """Take the reply of a push that has run behind offers. Returns the job that replaces it in its batch."""
         key, count = push.keys[0], len(push.words) - 2
-        delayed = _Push(push, ahead_count=self._length(key) - count, until=self._wait_until(push))
+        ahead_count = self._length(key) - count
+        offers = None if has_waits and ahead_count <= self._count(key) else list(self._reservations.reserved[key])
+        delayed = _Push(push, ahead_count=ahead_count, offers=offers, until=self._wait_until(push))
         pushes = self._pushes.setdefault(key, [])
         pushes.append(delayed)
         for each in pushes:
@@ -156,11 +165,16 @@ class Offers:
             self._end_counting(key)
 
     def _end_counting(self, key: bytes) -> None:
-        pushes, is_offered = self._pushes[key], self.are_shared(key)
-        while pushes and not (is_offered and pushes[0].ahead_count > 0 and self._turn.now < pushes[0].until):
+        pushes = self._pushes[key]
+        while pushes and not self._must_wait(key, pushes[0]):
             pushes.pop(0).end_counting()
         if not pushes:
             del self._pushes[key]
+
+    def _must_wait(self, key: bytes, push: _Push) -> bool:
+        if not self.are_shared(key) or push.ahead_count == 0 or self._turn.now >= push.until:
+            return False
+        return push.offers is None or not self._reservations.reserved[key].keys().isdisjoint(push.offers)
 
     def _wait_until(self, job: Job) -> float:
         now = self._turn.now

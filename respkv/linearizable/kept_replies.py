@@ -7,6 +7,7 @@ import msgspec
 from respkv.consensus.ledgers import Ledgers, keep
 from respkv.consensus.tickets import Ledger, Ticket
 from respkv.coordinator.rpc import LEADER_TIMED_OUT
+from respkv.keyspace.events import Message
 from respkv.leader.batching import CommandBatch
 from respkv.leader.internal_names import CLOSE
 from respkv.leader.jobs import Job
@@ -36,9 +37,13 @@ def need_proposal(jobs: list[Job]) -> bool:
     for job in jobs:
         if job.words[0] == CLOSE:
             return True
-        if job.events and job.numbered is not None and any(len(event) == 3 for event in job.events):
+        if job.events and job.numbered is not None and _messages_of(job):
             return True
     return False
+
+
+def _messages_of(job: Job) -> list[Message]:
+    return [event for event in job.events if len(event) == 3]
 
 
 def keep_replies(jobs: list[Job]) -> None:
@@ -46,6 +51,24 @@ def keep_replies(jobs: list[Job]) -> None:
         numbered = job.numbered
         if numbered is not None and numbered.number and numbered.ledger is not None:
             keep(numbered.ledger, numbered.number, job.reply)
+            if job.events and (messages := _messages_of(job)):
+                numbered.ledger.messages[numbered.number] = messages
+
+
+def settle_messages(batch: CommandBatch, *, is_late: bool) -> None:
+    """Decide who publishes the messages of a decided batch: this node, or the origins (rule 5 of `ledgers`).
+
+    After a late round, another leader may have closed their series already. So those commands fail here.
+    """
+    for job in [job for job in batch.jobs if job.events]:
+        numbered = job.numbered
+        if numbered is None or numbered.ledger is None or numbered.number not in numbered.ledger.messages:
+            continue
+        if is_late or job.is_abandoned():
+            batch.keep_only([other for other in batch.jobs if other is not job])
+            job.fail(LEADER_TIMED_OUT)
+        else:
+            del numbered.ledger.messages[numbered.number]
 
 
 def close_series(jobs: list[Job], ledgers: Ledgers, now: float) -> None:

@@ -60,6 +60,8 @@ RESIGN: Final = RpcMethod("resign", argument=packed(int), answer=RAW)
 """The leader of a group answers OK once it has no batch under way, and has dropped its ballot."""
 RESIGN_TIMEOUTS, RESIGN_UNFIT_TIMEOUTS = 0.5, 0.1
 """In units of `request-timeout`: how long a new leader waits for that answer of a fit node, and of an unfit one."""
+LATE_TIMEOUTS: Final = 0.5
+"""In the same unit: after a round that takes this long, the others may have replaced this node as the leader."""
 IDLE_S: Final = 0.05
 """How long a leader is idle before it proposes an empty write, or takes over without a client's command."""
 IDLE_ROUND_TRIPS: Final = 1.5
@@ -371,6 +373,7 @@ class _Leadership:
             self._rounds.not_late_before = self._turn.now + extra_s
         if write or self._needs_empty_write(batch):
             self._fill_ledgers(batch, write)
+            late_at = self._turn.now + LATE_TIMEOUTS * self._coordinator.request_timeout_s
             try:
                 yield from self._learn(proposer.propose(write))
             except NoMajorityError as failure:
@@ -379,6 +382,7 @@ class _Leadership:
                     self._fail_writes(batch, UNDECIDED)
                 raise
             self._owner.proposals_total += 1
+            kept_replies.settle_messages(batch, is_late=self._turn.now >= late_at)
         elif batch.jobs:
             yield from self._learn(proposer.confirm())
             kept_replies.keep_replies(batch.jobs)

@@ -15,6 +15,7 @@ from respkv.databases import key_of_group
 from respkv.engine.forwarded import COMMANDS
 from respkv.transport import frames
 from tests.simulation.ballot_scene import BallotScene
+from tests.simulation.listener import Listener
 from tests.simulation.scene import Scene
 
 DOUBLE = "EVAL return(redis.call('INCRBY',KEYS[1],2)) 1 k"
@@ -246,6 +247,31 @@ def test_the_first_command_switches_an_upgraded_cluster() -> None:
     lab = Lab(first_format=8)
     assert lab.scene.node(0).cluster.ring.format == 9
     assert lab.fail_after("INCR k") == [11]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["kill before the decision", "pause before the decision", "lost reply"])
+def test_the_message_of_a_transaction_is_published_once(fault: str) -> None:
+    """Celery stores and publishes a result like this, and its client waits only for the message."""
+    lab = Lab()
+    scene, leader = lab.scene, lab.scene.process(lab.leader)
+    listener = Listener(scene, lab.third)
+    listener.call("SUBSCRIBE done")
+    scene.run(0.1)
+    trap = (
+        lab.lose_replies()
+        if fault == "lost reply"
+        else scene.trap(lambda m: m.target == lab.leader and m.kind == frames.RESULT)
+    )
+    reader = scene.begin(lab.origin, "MULTI", "INCR k", "PUBLISH done 1", "EXEC")
+    scene.run(0.02)
+    trap.remove()
+    if fault != "lost reply":
+        leader.kill() if fault.startswith("kill") else leader.stop(0.9)
+        trap.deliver() if leader.node is not None else None
+    assert scene.end(reader)[-1] == [11, 1]
+    scene.run(2.0)
+    assert listener.texts() == [b"1"]
 
 
 def ledgers_with(**lengths: int) -> Ledgers:

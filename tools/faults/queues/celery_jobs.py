@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 from pathlib import Path
 
-from celery import Celery, exceptions
+from celery import Celery
 
 from tools.faults.queues import runs
 
 BATCH = 10
 PATIENCE_S = 60
-WAIT_S = 2
 
 app = Celery("jobs", broker=os.environ["REDIS_URL"], backend=os.environ["REDIS_URL"])
 double = app.task(name="double")(runs.double)
@@ -24,13 +22,8 @@ def main() -> None:
     while not Path("stop").exists():
         results = {number: double.delay("celery", number) for number in range(count, count + BATCH)}
         for number, result in results.items():
-            # `get` waits for a published message, which can be lost with the leader. `ready` reads the stored result.
-            for _ in range(PATIENCE_S // WAIT_S):
-                with contextlib.suppress(exceptions.TimeoutError):
-                    result.get(timeout=WAIT_S)
-                if result.ready():
-                    break
-            assert result.result == 2 * number, f"job {number} is {result.state}"
+            # This waits for a published message, which has to survive the leader too.
+            assert result.get(timeout=PATIENCE_S) == 2 * number, f"job {number} is {result.state}"
         count += BATCH
     print(count)
 
