@@ -30,7 +30,7 @@ from respkv.coordinator.rpc import TIMED_OUT, PendingRpc, is_error
 from respkv.engine.client import Client
 from respkv.engine.effects import has_effect
 from respkv.engine.forwarded import COMMANDS, Commands, Passed, Tickets, encode_commands
-from respkv.engine.retries import SILENT_LEADER, Retries
+from respkv.engine.retries import SILENT_LEADER, Retries, needs_ticket
 from respkv.engine.spec import Command
 from respkv.engine.table import find_forwarded
 from respkv.errors import ClientError, NoQuorumError, Outcome, PeerProtocolError, QuorumTimeoutError
@@ -492,7 +492,7 @@ def _tickets_of(jobs: list[Job]) -> Tickets:
     tickets: Tickets = []
     for place, job in enumerate(jobs):
         numbered = job.numbered
-        if numbered is not None:
+        if numbered is not None and needs_ticket(job):
             if not tickets or tickets[-1][0] is not numbered.ticket:
                 tickets.append((numbered.ticket, {}))
             tickets[-1][1][place] = numbered.number

@@ -95,7 +95,7 @@ class _Series:
         self.open: dict[int, _Attempt] = {}
         self._last_number = 0
         self._ticket = Ticket(origin, number, 0, [])
-        self._turn_number = -1
+        self._turn_number, self._is_ticket_new = -1, False
         self._last_of: dict[int, _Attempt] = {}
         """By connection, its last command of this turn. Commands of different turns never overlap."""
         self._received: list[int] = []
@@ -108,8 +108,10 @@ class _Series:
         number = attempt.number = self._last_number = self._last_number + 1
         self.open[number] = attempt
         if turn_number != self._turn_number:
-            self._turn_number, self._ticket = turn_number, self._next_ticket()
+            self._turn_number, self._is_ticket_new = turn_number, False
             self._last_of.clear()
+        if not self._is_ticket_new and needs_ticket(attempt):
+            self._ticket, self._is_ticket_new = self._next_ticket(), True
         writes = attempt.is_write and (not attempt.words[0].startswith(b"@") or _may_write(attempt.words))
         attempt.numbered = Numbered(self._ticket, number if writes else 0)
         if connection := attempt.job.connection_id():
@@ -130,6 +132,11 @@ class _Series:
             self.received_bytes += len(attempt.reply)
         if not self.open:
             self._last_of.clear()
+
+
+def needs_ticket(job: Job) -> bool:
+    """Return False for a read whose reply is not kept. It does no harm if it runs late, so it travels without one."""
+    return job.is_write or job.words[0] == BARRIER or (job.numbered is not None and job.numbered.number > 0)
 
 
 def _may_write(words: list[bytes]) -> bool:
