@@ -129,8 +129,10 @@ def run(folder: Path, *, rounds: int) -> dict[str, int]:
     ):
         wait_until("the database is linearizable", lambda: cluster[0].ring().linearizable == (DATABASE,))
         cluster.wait_settled()
-        port = wait_until("the database has a leader", lambda: leader_port(cluster[0]))
-        leader, *healthy = sorted(cluster.nodes, key=lambda node: node.port != port)
+        # Just after the start, another replica may lead for a moment.
+        ring = cluster[0].ring()
+        first = ring.placements[ring.layout.first(DATABASE)].counting[0]
+        leader, *healthy = sorted(cluster.nodes, key=lambda node: node.id != first)
         applications = [Application(name, stack, folder=folder, nodes=healthy) for name in WORKERS]
         wait_for_jobs(applications)
         for number in range(1, rounds + 1):
