@@ -463,11 +463,6 @@ class BlockedCommands:
         """End the reservations with one token. Returns the keys that nobody has reserved any more."""
         return self._note_released([token], self._reservations.release_token(token))
 
-    def _release(self, is_over: Callable[[bytes, float], bool]) -> list[bytes]:
-        """End the reservations for which `is_over(token, end)` holds. Returns the keys that are now free."""
-        tokens, freed = self._reservations.release(is_over)
-        return self._note_released(tokens, freed)
-
     def _note_released(self, tokens: list[bytes], freed: list[bytes]) -> list[bytes]:
         for token in tokens:
             self._unclaimed.pop(token, None)
@@ -558,7 +553,9 @@ class BlockedCommands:
             self._fail_held([job for job in self._held if job.write_by <= now])
             # There can be 100,000, each with another deadline.
             self._held_due = max(min([job.write_by for job in self._held], default=math.inf), now + LOOK_S)
-        freed.update(self._release(lambda token, until: until <= now or token in lost))
+        for token in lost:
+            freed.update(self._release_token(token))
+        freed.update(self._note_released(*self._reservations.release_expired()))
         self._run_again_on(freed)
         if self._offers.has_waiting():
             self._resume(self._offers.expire())

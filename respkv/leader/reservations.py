@@ -2,13 +2,16 @@
 
 A token identifies the owner. `blocked` has the rules, and makes other commands wait.
 
-Rule: Only this file writes the fields of `Reservations`.
+Rule 1: Only this file writes the fields of `Reservations`.
+Rule 2: A long script may reserve 100,000 keys. So only `shorten`, which follows changes of the cluster, visits all
+reservations.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable
+from heapq import heappop, heappush
 
 from respkv.transport.turn import Turn
 
@@ -21,6 +24,11 @@ class Reservations:
         self.reserved: dict[bytes, dict[bytes, tuple[float, bytes | None]]] = {}
         """For each key and token: when the reservation ends, and the element being moved (None for the whole key).
         The oldest token is first."""
+        self._keys_by_token: dict[bytes, dict[bytes, None]] = {}
+        self._due_by_token: dict[bytes, float] = {}
+        """No reservation of the token ends before this time."""
+        self._dues: list[tuple[float, bytes]] = []
+        """A heap of these times and tokens. Outdated entries are dropped when they reach the top."""
         self.busy: dict[bytes, bool] = {}
         """Keys of a slow script, on which commands get -BUSY. The value is True if the script is a function."""
         self.isolated: set[bytes] = set()
@@ -35,8 +43,16 @@ class Reservations:
 
     def reserve(self, key: bytes, token: bytes, *, seconds: float, moving: bytes | None = None) -> None:
         """Make other commands on a key wait until this token is released. Moves of other elements may still run."""
-        self.reserved.setdefault(key, {})[token] = self.turn.now + seconds, moving
+        end = self.turn.now + seconds
+        self.reserved.setdefault(key, {})[token] = end, moving
+        self._keys_by_token.setdefault(token, {})[key] = None
+        self._note_end(token, end)
         self.is_followed = True
+
+    def _note_end(self, token: bytes, end: float) -> None:
+        if end < self._due_by_token.get(token, math.inf):
+            self._due_by_token[token] = end
+            heappush(self._dues, (end, token))
 
     def offer(self, keys: Iterable[bytes], token: bytes, *, seconds: float) -> None:
         """Reserve the keys of the current command, a long script, until its node claims them (`blocked`, rule 7)."""
@@ -87,30 +103,47 @@ class Reservations:
             for token, (end, element) in owners.items():
                 if end > until and is_orphaned(key, token):
                     owners[token] = until, element
+                    self._note_end(token, until)
 
-    def release(self, is_over: Callable[[bytes, float], bool]) -> tuple[list[bytes], list[bytes]]:
-        """End the reservations for which `is_over(token, end)` holds. Returns their tokens, and the freed keys."""
-        tokens, freed = [], []
-        for key, owners in list(self.reserved.items()):
-            for token in [token for token, (until, _) in owners.items() if is_over(token, until)]:
-                del owners[token]
+    def release_expired(self) -> tuple[list[bytes], list[bytes]]:
+        """End the reservations whose time is up. Returns their tokens, and the freed keys."""
+        now = self.turn.now
+        tokens: list[bytes] = []
+        freed: list[bytes] = []
+        while self.next_end() <= now:
+            _, token = heappop(self._dues)
+            del self._due_by_token[token]
+            ends = {key: self.reserved[key][token][0] for key in self._keys_by_token[token]}
+            self._note_end(token, min([end for end in ends.values() if end > now], default=math.inf))
+            if expired := [key for key, end in ends.items() if end <= now]:
                 tokens.append(token)
-            if not owners:
-                self._free(key)
-                freed.append(key)
+                freed += self._release(token, expired)
         return tokens, freed
 
     def release_token(self, token: bytes) -> list[bytes]:
         """End the reservations with one token. Returns the freed keys."""
-        freed = [key for key, owners in self.reserved.items() if owners.pop(token, None) is not None and not owners]
-        for key in freed:
-            self._free(key)
+        keys = self._keys_by_token.get(token)
+        return [] if keys is None else self._release(token, list(keys))
+
+    def _release(self, token: bytes, keys: list[bytes]) -> list[bytes]:
+        """End the reservations of a token on these keys. Returns the freed keys."""
+        owned, freed = self._keys_by_token[token], []
+        for key in keys:
+            owners = self.reserved[key]
+            del owned[key], owners[token]
+            if not owners:
+                del self.reserved[key]
+                self.busy.pop(key, None)
+                self.isolated.discard(key)
+                freed.append(key)
+        if not owned:
+            del self._keys_by_token[token]
+            self._due_by_token.pop(token, None)
         return freed
 
-    def _free(self, key: bytes) -> None:
-        del self.reserved[key]
-        self.busy.pop(key, None)
-        self.isolated.discard(key)
-
     def next_end(self) -> float:
-        return min([until for owners in self.reserved.values() for until, _ in owners.values()], default=math.inf)
+        """Return a time before which no reservation ends."""
+        dues = self._dues
+        while dues and self._due_by_token.get(dues[0][1]) != dues[0][0]:
+            heappop(dues)
+        return dues[0][0] if dues else math.inf
