@@ -23,7 +23,7 @@ from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.types.consumer_groups import Group
 from respkv.datatypes.types.entry_ids import NO_ID, format_id
 from respkv.engine.declare import internal
-from respkv.engine.plans.excerpts import SELECTIONS, excerpt_of, result_of
+from respkv.engine.plans.excerpts import SELECTIONS, digest_of, excerpt_of, result_of, walked_members
 from respkv.engine.plans.script import why_not_copied
 from respkv.engine.plans.transaction import TOO_LONG, has_changed
 from respkv.engine.spec import Command, KeyPositions, Where
@@ -143,7 +143,8 @@ def _part_of(db: Keyspace, key: bytes, form: bytes, arguments: list[bytes]) -> b
     """Return a part of a key and the number of all its members, or nothing if the whole record is to be sent.
 
     IDENTITY asks for no members, IF_SMALL for none of a large key, and EXCERPT for the given ones. RESULT asks for what
-    the given command would store, and is repeated in place of the number.
+    the given command would store, and is repeated in place of the number. EXCERPT with a second argument asks for the
+    members that this other key has, and their digest follows the number.
     """
     if form == RESULT:
         return bulks([_result(db, key, arguments), RESULT])
@@ -157,11 +158,14 @@ def _part_of(db: Keyspace, key: bytes, form: bytes, arguments: list[bytes]) -> b
     cells = collection.parts[kind].cells
     if form == IDENTITY or (form == IF_SMALL and cells.is_divided):
         return bulks([collection.identity(), b"%d" % len(cells)])
-    if form == EXCERPT and len(arguments) == 1:
-        members = _decode_members(arguments[0])
-        check_several(db, [FETCH], [cells], looked_up=len(members))
-        return bulks([excerpt_of(collection, members), b"%d" % len(cells)])
-    return b""
+    if form != EXCERPT or len(arguments) not in {1, 2}:
+        return b""
+    members = _decode_members(arguments[0]) if len(arguments) == 1 else walked_members(db, arguments[1], beside=key)
+    if members is None:
+        return b""
+    check_several(db, [FETCH], [cells], looked_up=len(members))
+    digest = [digest_of(members)] if len(arguments) == 2 else []
+    return bulks([excerpt_of(collection, members), b"%d" % len(cells), *digest])
 
 
 def _result(db: Keyspace, source: bytes, words: list[bytes]) -> bytes:

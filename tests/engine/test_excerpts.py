@@ -143,22 +143,40 @@ def test_a_walked_key_may_be_large_itself(asked_bytes_max, monkeypatch) -> None:
     assert (world.sent_bytes - before < FEW_BYTES) == bool(asked_bytes_max)
 
 
-def test_keys_of_one_hash_tag_show_the_same_moment() -> None:
+@pytest.mark.parametrize(
+    "line",
+    [
+        "SINTERSTORE _out {t}few {t}large",
+        "ZINTERSTORE _out 3 {t}large _all {t}few",
+        "SINTERCARD 3 {t}few {t}large _all",
+    ],
+)
+def test_changing_keys_of_one_hash_tag_show_the_same_moment_and_are_not_fetched_whole(line: str, monkeypatch) -> None:
     """Each transaction replaces a member in both keys, so they always have exactly one in common."""
+    fetch, lengths = INTERNAL[FETCH], []
+
+    def measured(db, words: list[bytes]) -> bytes:
+        reply = fetch.run(db, words)
+        lengths.append(len(reply))
+        return reply
+
+    monkeypatch.setitem(INTERNAL, FETCH, dataclasses.replace(fetch, run=measured))
     world = filled()
     writer = world.connect(world.leader_of(b"{t}"))
     writer("SADD", "{t}large", "n0", *range(COUNT))
     writer("SADD", "{t}few", "n0")
+    writer("SADD", "_all", *[f"n{number}" for number in range(COUNT)])
     client = without_copy(world, b"{t}large")
-    client.begin("SINTERSTORE", "_out", "{t}few", "{t}large")
+    client.begin(*line.split())
     for number in range(40):
         changes = [
             f"{name} {{t}}{key} n{number + (name == 'SADD')}" for name in ("SADD", "SREM") for key in ("few", "large")
         ]
-        for line in ("MULTI", *changes, "EXEC"):
-            writer.post(line)
+        for each in ("MULTI", *changes, "EXEC"):
+            writer.post(each)
         world.run(0.0005)
     assert client.receive() == 1
+    assert max(lengths) < 1000
 
 
 @pytest.mark.parametrize("line", ["ZINTERCARD 2 _apart _places", "GEORADIUS _places 90 0 1 km STORE _out"])

@@ -6,7 +6,8 @@ leader of the source computes. Both are forms of FETCH, so they wait for reserva
 leader of an earlier release sends the whole record instead, and so may any leader.
 
 Rule 1: An excerpt is right only for the members that were asked for. So the command reads the walked key from a
-record, never from an own copy. If that record is fetched again and has gained members, all keys are fetched whole.
+record, never from an own copy. If that record is fetched again and has gained members, its leader is asked to
+look up the members that the key has at that moment. If it cannot, all keys are fetched whole.
 Rule 2: An excerpt has the type and the length of the whole key. They decide about WRONGTYPE, and about the order in
 which scores are added.
 Rule 3: The sources of one partition are fetched in the same round, so that they show the same moment.
@@ -18,6 +19,7 @@ from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
+from xxhash import xxh3_128_digest
 
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.elements.cells import NO_VERSION
@@ -50,13 +52,15 @@ Fetch = Callable[[dict[bytes, list[bytes]]], Generator[Step, Any, None]]
 class Fetched:
     """What the leaders have sent for the keys of one command."""
 
-    __slots__ = ("lengths", "records", "result")
+    __slots__ = ("digests", "lengths", "records", "result")
 
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}
         """For each key its record, its identity, or an excerpt."""
         self.lengths: dict[bytes, int] = {}
         """For each identity and excerpt: how many members the whole key has."""
+        self.digests: dict[bytes, bytes] = {}
+        """For each excerpt whose members the leader has read from the walked key: their `digest_of`."""
         self.result: bytes | None = None
         """The record to store, if the leader of the source has run the command. It is empty if nothing was found."""
 
@@ -68,10 +72,13 @@ class Fetched:
             self.records[key], self.result = b"", blobs[0]
         elif len(blobs) > 1:
             self.lengths[key] = int(blobs[1])
+        if len(blobs) > 2:
+            self.digests[key] = blobs[2]
 
     def forget(self, key: bytes) -> None:
         self.records.pop(key, None)
         self.lengths.pop(key, None)
+        self.digests.pop(key, None)
 
     def open(self, key: bytes) -> Collection:
         """Return a whole collection or an excerpt, only for reading."""
@@ -89,6 +96,10 @@ class Fetched:
 
     def length(self, key: bytes) -> int:
         return self.lengths[key] if key in self.lengths else len(self.members(key))
+
+
+def digest_of(members: list[bytes]) -> bytes:
+    return xxh3_128_digest(msgspec.msgpack.encode(sorted(members)))
 
 
 # --- on the client's node
@@ -112,13 +123,23 @@ def fetch_needed(
         if is_identity(fetched.records[walked]):
             yield from fetch({walked: []})
         partition = request.context.store.partition
-        is_alone = all(key == walked or partition(key) != partition(walked) for key in sources)
+        beside = [key for key in sources if partition(key) == partition(walked)]
+        is_alone = all(key == walked for key in beside)
         wanted = [key for key in sources if key != walked or not is_alone]
         members = fetched.members(walked)
         asked = msgspec.msgpack.encode(members)
         if len(asked) * len(large) <= ASKED_BYTES_MAX:
             yield from fetch({key: [EXCERPT, asked] if key in large else [] for key in wanted})
             if is_alone or set(members).issuperset(fetched.members(walked)):
+                return
+            # The walked key is being written, so a list of its members would be outdated again.
+            yield from fetch({key: [EXCERPT, b"", walked] if key in large else [] for key in beside})
+            members = fetched.members(walked)
+            asked, digest = msgspec.msgpack.encode(members), digest_of(members)
+            is_current = all(fetched.digests.get(key) == digest for key in beside if key in fetched.lengths)
+            if is_current and len(asked) * len(large) <= ASKED_BYTES_MAX:
+                if others := [key for key in sources if key not in beside]:
+                    yield from fetch({key: [EXCERPT, asked] if key in large else [] for key in others})
                 return
     yield from fetch({key: [] for key in wanted})
 
@@ -142,6 +163,17 @@ def excerpt_of(collection: Collection, members: list[bytes]) -> bytes:
     part = collection.parts[kind]
     cells = {member: NO_VERSION + value for member in members if (value := part.get(member)) is not None}
     return collection.identity() + msgspec.msgpack.encode(({kind: cells}, []))
+
+
+def walked_members(db: Keyspace, walked: bytes, *, beside: bytes) -> list[bytes] | None:
+    """Return the members of the walked key, or None if this leader cannot read them now.
+
+    The key is in memory if its own FETCH is in the same batch.
+    """
+    if db.partition(walked) != db.partition(beside) or not db.has_loaded([walked]) or not db.fits_whole(walked):
+        return None
+    kind = db.kind(walked)
+    return list(db.collection(walked).parts[kind].cells) if kind in {SET, SORTED_SET} else []
 
 
 def result_of(db: Keyspace, run: Run, words: list[bytes], *, source: bytes, destination: bytes) -> bytes:
