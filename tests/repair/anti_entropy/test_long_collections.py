@@ -179,3 +179,34 @@ def test_a_read_that_finds_an_element_on_one_replica_gives_it_to_its_whole_quoru
     assert lengths(scene, "k") == [20, 21, 20]
     assert scene.ask(leader, "RESPKV QUORUM R all", "SCARD k") == [b"OK", 21]
     assert lengths(scene, "k") == [21] * 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("read_quorum", ["quorum", "1"])
+@pytest.mark.parametrize("away", [1, 2], ids=["next leader", "last replica"])
+def test_reads_wait_for_a_replica_that_missed_a_trim_only_if_their_quorum_needs_it(
+    monkeypatch: pytest.MonkeyPatch, *, away: int, read_quorum: str
+) -> None:
+    monkeypatch.setattr(sections, "CELLS_MAX", 4)
+    monkeypatch.setattr("respkv.repair.anti_entropy.collection_sync.RANGES_PER_RPC", 1)
+    scene = Scene(directives=QUIET, delay_s=(0.01, 0.01))
+    key = scene.key_of(primary=0)
+    order = [process.index for process in scene.world.primaries(key.encode())]
+    behind, current = order[away], order[3 - away]
+    scene.ask(0, f"ZADD {key} " + " ".join(f"{number} m{number}" for number in range(1000)))
+    scene.run(1.0)
+    scene.process(behind).kill()
+    scene.run(3.0)
+    assert scene.ask(0, f"ZREMRANGEBYRANK {key} 0 499") == [500]
+    scene.process(0).kill()
+    scene.process(behind).start()
+    scene.run(3.0)
+    assert scene.ask(current, f"CONFIG SET read-quorum {read_quorum}") == [b"OK"]
+    scene.run(1.0)
+    (reply,), seconds = scene.timed(current, f"ZCARD {key}")
+    if read_quorum == "1":
+        assert (reply in {500, 1000}, seconds < 0.5) == (True, True)
+    else:
+        assert reply == 500 or "did nothing" in str(reply)
+        scene.wait_until(lambda: scene.ask(current, f"ZCARD {key}") == [500])
+        assert open_record(held_record(scene.process(behind), key.encode())).count() == 500
