@@ -213,6 +213,12 @@ SAFE_POPS: Final = Feature(
     "blocking pops that lose no element in a failover",
     "none is needed once the client's node and the leader are upgraded",
 )
+SHORT_CURSORS: Final = Feature(
+    9,
+    "scan cursors of 14 digits",
+    "nothing. Send `RESPKV FORMAT 9`",
+    until="Cursors have up to 16 digits, which Lua's `tostring` rounds",
+)
 FEATURES: Final = tuple(each for each in list(globals().values()) if isinstance(each, Feature))
 """All of the above. The table in docs/reference/upgrading.md is generated from it."""
 
@@ -225,6 +231,10 @@ def lacking(needed: Mapping[str, Feature], number: int) -> list[tuple[str, Featu
 
 class Features(ABC):
     """Tells commands what the format in use lets them write."""
+
+    @abstractmethod
+    def has(self, feature: Feature) -> bool:
+        """Return whether a feature may be used. This never begins a switch."""
 
     @abstractmethod
     def want(self, feature: Feature) -> bool:
@@ -241,8 +251,11 @@ class FixedFeatures(Features):
     def __init__(self, in_use: int) -> None:
         self._in_use = in_use
 
-    def want(self, feature: Feature) -> bool:
+    def has(self, feature: Feature) -> bool:
         return feature.is_in(self._in_use)
+
+    def want(self, feature: Feature) -> bool:
+        return self.has(feature)
 
     def check(self, feature: Feature) -> None:
         if not self.want(feature):

@@ -6,6 +6,7 @@ from typing import Final
 
 from xxhash import xxh64_intdigest
 
+from respkv.commands.shared.cursors import cursor_of, parse_position
 from respkv.commands.shared.options import parse_mode
 from respkv.commands.shared.scan_options import parse_pattern, parse_scan, scan_reply
 from respkv.databases import shown
@@ -14,7 +15,6 @@ from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.host import scripts_in
 from respkv.leader.key_names import KeyNames
 from respkv.resp.glob import matches
-from respkv.resp.numbers import parse_cursor
 from respkv.resp.writer import OK, bulk, bulks, integer
 
 SCANNED_MAX: Final = 10_000
@@ -44,11 +44,11 @@ def keys(db: Keyspace, words: list[bytes]) -> bytes:
 
 def scan(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the rest of the cursor's partition, and further whole ones. The cursors are those of `scan.scan`."""
-    cursor = parse_cursor(words[1])
+    start = parse_position(words[1], db.features)
     pattern, count, kind = parse_scan(words[2:])
     names, partitions = _open(db)
     hash_bits = CURSOR_BITS - (names.layout.ring_size.bit_length() - 1)
-    place, first_hash = cursor >> hash_bits, (cursor & (1 << hash_bits) - 1) << 64 - hash_bits
+    place, first_hash = start >> hash_bits, (start & (1 << hash_bits) - 1) << 64 - hash_bits
     found: list[bytes] = []
     rest, place = partitions[place:], len(partitions)
     for partition in names.filled(rest):
@@ -58,7 +58,8 @@ def scan(db: Keyspace, words: list[bytes]) -> bytes:
             place = partition + 1 - partitions.start
             break
     found = [key for key in _matching(found, pattern) if not kind or names.kind(db, key) == kind]
-    return scan_reply(place << hash_bits if place < len(partitions) else 0, [shown(key) for key in found])
+    end = place << hash_bits if place < len(partitions) else 0
+    return scan_reply(cursor_of(end, db.features, start=start), [shown(key) for key in found])
 
 
 def dbsize(db: Keyspace, _: list[bytes]) -> bytes:

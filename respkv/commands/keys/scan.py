@@ -14,6 +14,7 @@ from respkv.commands.keys.key_counts import count_keys, estimate_sizes
 from respkv.commands.keys.listings import PIECE_ROWS_MAX, RANDOM_ROWS, SKIMMED_ROWS_MAX
 from respkv.commands.keys.pages import Page
 from respkv.commands.keys.partition_walk import Walk, partitions_in_scope, spread_in_scope
+from respkv.commands.shared.cursors import cursor_of, parse_position
 from respkv.commands.shared.options import parse_mode
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, parse_pattern, parse_scan, scan_reply
 from respkv.coordinator.refusals import in_part, may_have_effect
@@ -25,7 +26,6 @@ from respkv.engine.plans.cross_partition import lead_or_raise
 from respkv.errors import ClientError, OverloadedError, error_from
 from respkv.leader.internal_names import BARRIER
 from respkv.leader.renewals import end_totals
-from respkv.resp.numbers import parse_cursor
 from respkv.resp.writer import OK, bulk, integer
 from respkv.transport.steps import Step, Steps, Write
 
@@ -86,14 +86,14 @@ def keys(request: Request) -> Steps:
 def scan(request: Request) -> Steps:
     """Lists the keys of a database page by page. Any node can continue from the cursor, which is 0 at the end.
 
-    The cursor is a position: the partition within the database, and the first bits of the hash in it.
+    The cursor stands for a position: the partition within the database, and the first bits of the hash in it.
     """
     context = request.context
-    cursor = parse_cursor(request.words[1])
+    start = parse_position(request.words[1], context.upgrades)
     pattern, wanted_count, kind = parse_scan(request.words[2:])
     hash_bits = CURSOR_BITS - (context.cluster.ring.size.bit_length() - 1)
     base = context.store.layout.partitions_behind(request.prefix).start
-    first, prefix = base + (cursor >> hash_bits), cursor & (1 << hash_bits) - 1
+    first, prefix = base + (start >> hash_bits), start & (1 << hash_bits) - 1
     walk = Walk(request, pattern=pattern, kind=kind)
     page = Page(
         walk,
@@ -103,11 +103,11 @@ def scan(request: Request) -> Steps:
         pass_barrier=partial(pass_barrier, request),
     )
     yield from page.read(wanted_count)
-    cursor = 0
+    end = 0
     if position := page.position():
         number, first_hash = position
-        cursor = number - base << hash_bits | first_hash >> 64 - hash_bits
-    return scan_reply(cursor, page.names)
+        end = number - base << hash_bits | first_hash >> 64 - hash_bits
+    return scan_reply(cursor_of(end, context.upgrades, start=start), page.names)
 
 
 @command(

@@ -1,6 +1,7 @@
 """What the handlers of several types use.
 
 `options` parses options, `expiry` times to live, and `scan_options` those of SCAN and its like.
+`cursors` converts between their cursors and positions.
 `elements` reads and removes the elements of collections. `version` has the version of Redis that clients are told.
 `gathering` refuses commands that need more of a collection than fits in memory.
 `modules` has the modules that they are told.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from respkv.commands.shared.cursors import cursor_of, parse_position
 from respkv.commands.shared.elements import elements_of
 from respkv.commands.shared.gathering import reach
 from respkv.commands.shared.options import Options, Parsers, parse_options
@@ -14,7 +15,7 @@ from respkv.datatypes.types.fields import UnexpiredCells
 from respkv.errors import SyntaxProblemError
 from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.glob import matches
-from respkv.resp.numbers import parse_cursor, parse_integer
+from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import array, bulk, bulks
 from respkv.versions.records import HASH, SORTED_SET
 
@@ -61,21 +62,21 @@ def scan_names(db: Keyspace, words: list[bytes], kind: Kind[E, Any]) -> tuple[E,
 
     The last result says whether the client wants only the names.
     """
-    cursor = parse_cursor(words[2])
+    start = parse_position(words[2], db.features)
     part = elements_of(db, words[1], kind)
     # Like Redis, do not check the options if the key does not exist.
     options = _parse_options(words[3:] if part else [], _NAMES_ONLY.get(kind.code, {}))
     pattern, count = options.get(b"MATCH"), options.get(b"COUNT", COUNT_DEFAULT)
     if kind.encoding(part) not in _COMPACT_ENCODINGS:
         cells, count = part.cells, min(count, reach(db, part.cells))
-        cursor, names = cells.scan(cursor, count) if isinstance(cells, UnexpiredCells) else scan(cells, cursor, count)
-    elif cursor and not cursor >> CURSOR_BITS:
+        end, names = cells.scan(start, count) if isinstance(cells, UnexpiredCells) else scan(cells, start, count)
+    elif start and not start >> CURSOR_BITS:
         # The collection has shrunk during this scan. Its last page does not repeat the earlier ones.
-        cursor, names = 0, [name for name in part.cells if position_of(name) >= cursor]
+        end, names = 0, [name for name in part.cells if position_of(name) >= start]
     else:
-        cursor, names = 0, list(part.cells)
+        end, names = 0, list(part.cells)
     found = names if pattern is None else [name for name in names if matches(pattern, name)]
-    return part, cursor, found, not _SCANS.keys().isdisjoint(options)
+    return part, cursor_of(end, db.features, start=start), found, not _SCANS.keys().isdisjoint(options)
 
 
 def scan_reply(cursor: int, words: list[bytes]) -> bytes:
