@@ -204,10 +204,11 @@ class ClockSkewError(ClientError):
 
 
 class ConsistencyChangedError(OverloadedError):
-    """A command has met a change of `dbN-consistency`."""
+    """A command has met a change of `dbN-consistency` or `cluster-enabled`."""
 
     def __init__(self) -> None:
-        super().__init__("the consistency of this database is being changed", outcome=Outcome.NOTHING_DONE)
+        reason = "the consistency of this database is being changed (dbN-consistency or cluster-enabled)"
+        super().__init__(reason, outcome=Outcome.NOTHING_DONE)
 
 
 class TransactionAbortedError(ClientError):

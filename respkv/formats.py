@@ -219,6 +219,11 @@ SHORT_CURSORS: Final = Feature(
     "nothing. Send `RESPKV FORMAT 9`",
     until="Cursors have up to 16 digits, which Lua's `tostring` rounds",
 )
+LATE_STANDALONE: Final = Feature(
+    9,
+    "a single leader for database 0 of a running cluster",
+    "`CONFIG SET cluster-enabled no`. It waits for the switch",
+)
 FEATURES: Final = tuple(each for each in list(globals().values()) if isinstance(each, Feature))
 """All of the above. The table in docs/reference/upgrading.md is generated from it."""
 

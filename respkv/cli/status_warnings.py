@@ -22,6 +22,7 @@ from respkv.cli.output import warning
 from respkv.cli.status_shards import shard_warnings, shards_of, short_of_replicas
 from respkv.client.units import show_bytes, show_count, show_databases, show_duration, show_nodes, show_share
 from respkv.cluster.advice import IF_FOUNDER_GONE, IF_GONE, IF_REGION_GONE
+from respkv.cluster.published import refuses_scripts
 from respkv.commands.cluster.reports import Change, Database, Node, Region, Status
 
 DEAD_KEYS_SHOWN_MIN = 1000
@@ -143,6 +144,17 @@ def internal_error_warnings(status: Status) -> list[Text]:
     return lines
 
 
+def script_warnings(status: Status) -> list[Text]:
+    """Say that scripts get -CROSSSLOT, which is typical of a program for one Redis that uses the default URL."""
+    names = ", ".join(node.name for node in status.nodes if refuses_scripts(node.unfinished))
+    text = (
+        f"scripts were recently refused with -CROSSSLOT on {names}: in database 0, their keys need a common hash tag. "
+        "For a program that expects one Redis, either use a database from 1 on (redis://HOST:PORT/1), or send CONFIG "
+        "SET cluster-enabled no while database 0 is empty. That cannot be undone, and cluster clients stop working"
+    )
+    return [warning(text)] if names else []
+
+
 def memory_and_index_warnings(status: Status) -> list[Text]:
     running = [node for node in status.nodes if node.state != "down" and not node.has_left]
     lines = []
@@ -235,7 +247,7 @@ def warnings(status: Status) -> list[Text]:
     if marked:
         lines.append(warning(f"{', '.join(marked)} must be rebuilt: what it holds is set aside, and copied anew"))
     lines += dead_key_warnings(status, down) + refusal_warnings(status) + set_aside_warnings(status)
-    lines += internal_error_warnings(status)
+    lines += internal_error_warnings(status) + script_warnings(status)
     lines += archive_warnings(status) + memory_and_index_warnings(status)
     lines += link_warnings(status) + machine_warnings(status) + cleanup_notes(status)
     lines += consistency_warnings(status) + hold_notes(status)

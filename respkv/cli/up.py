@@ -32,7 +32,7 @@ from respkv.client.connection import LOOPBACK, connect
 from respkv.client.units import show_nodes
 from respkv.config.conf_file import settings_in
 from respkv.config.conf_lines import FACTOR
-from respkv.config.database_directives import OF_DATABASES
+from respkv.config.database_directives import CLUSTER_ENABLED, OF_DATABASES
 from respkv.config.directives import ACCEPTED
 from respkv.config.ports import SENTINEL, SHARD, STANDALONE
 from respkv.errors import ConfigurationError, RefusedError
@@ -307,9 +307,18 @@ def urls_for_clients(cluster: LocalCluster, running: list[NodeFolder]) -> list[s
         "a single server": f"redis://{login}{LOOPBACK}:{ports[STANDALONE][0]}/1",
         "Sentinel": f"redis-sentinel://{login}{sentinels}/1#db1    (the master of database 1 is db1)",
     }
-    if settings_in(str(nodes[0].conf_path), read=read_files).cluster_enabled == "yes":
+    if has_cluster_mode(cluster, nodes[0]):
         urls["Redis Cluster"] = f"redis://{login}{LOOPBACK}:{ports[SHARD][0]}"
     return ["  client for       URL", *(f"  {kind:<15}  {url}" for kind, url in urls.items())]
+
+
+def has_cluster_mode(cluster: LocalCluster, node: NodeFolder) -> bool:
+    """Return `cluster-enabled`. The file only counts if the node does not answer: CONFIG SET may have changed it."""
+    try:
+        with connect(cluster.address_of(node)) as client:
+            return bool(client.execute_command("CONFIG", "GET", CLUSTER_ENABLED)[1:] != [b"no"])
+    except (redis.RedisError, OSError):
+        return settings_in(str(node.conf_path), read=read_files).cluster_enabled == "yes"
 
 
 def unmet_directives(cluster: LocalCluster, node: NodeFolder) -> list[str]:

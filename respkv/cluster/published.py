@@ -109,7 +109,9 @@ MEMORY_EXCEEDED = "memory_exceeded"
 UNFINISHED = "unfinished"
 """WORD,WORD,...: the changes that wait for another step. Those of its links are `secret`, `tls` and `renewal`. `hold`
 stands for `hold-format`. `dbN` and `shards=COUNT` are the linearizable databases and the shards that its file asks for
-and the ring lacks. Readers ignore words that they do not know. Missing as long as there never was one."""
+and the ring lacks. `cross-slot` means that scripts of its clients have recently got -CROSSSLOT. Readers ignore words
+that they do not know. Missing as long as there never was one."""
+CROSS_SLOT = "cross-slot"
 HOLD = "hold"
 PROTECTION = "protection"
 """WORD,WORD: `password` if only its own `requirepass` protects it, `revoked` if that was replaced on another node,
@@ -184,6 +186,10 @@ def decode_dead_keys(text: object) -> DeadKeys | None:
 
 def holds_format(unfinished: object) -> bool:
     return isinstance(unfinished, str) and HOLD in unfinished.split(",")
+
+
+def refuses_scripts(unfinished: object) -> bool:
+    return isinstance(unfinished, str) and CROSS_SLOT in unfinished.split(",")
 
 
 def encode_unmet(databases: Iterable[int], *, shards: int) -> list[str]:

@@ -11,6 +11,7 @@ from respkv.config.directive import Choice, DatabaseDirective, Memory, PerDataba
 from respkv.config.eviction import EVICTION_POLICIES
 
 AVAILABLE, LINEARIZABLE = "available", "linearizable"
+CLUSTER_ENABLED = "cluster-enabled"
 SHARDS = "db0-shards"
 """The ring keeps this directive, as it does `dbN-consistency`."""
 

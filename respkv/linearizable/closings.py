@@ -164,8 +164,10 @@ class Closings:
         if held in self._held and not held.is_sealed:
             self._drop(held)
         elif held in self._held:
+            database = held.closing.database
+            also = " or cluster-enabled" if not database and cluster.is_spread else ""
             text = (
-                f"{held.coordinator[:8]} has not finished a change of db{held.closing.database}-consistency. The "
+                f"{held.coordinator[:8]} has not finished a change of db{database}-consistency{also}. The "
                 "database refuses writes until a majority of the nodes has chosen the next ring"
             )
             turn.events.append(("warning", text))

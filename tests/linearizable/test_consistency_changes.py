@@ -12,7 +12,7 @@ from respkv.consensus.ballots import Kind
 from respkv.leader.internal_names import PATCH
 from respkv.linearizable.closings import CLOSE, CLOSED_S, Action
 from respkv.transport import frames
-from tests.simulation.ballot_scene import BallotScene, Message
+from tests.simulation.ballot_scene import BallotScene, argument_of, is_action
 from tests.simulation.scene import Scene
 
 KINDS = ["available", "linearizable"]
@@ -40,14 +40,6 @@ def reply_to(scene: Scene, reader) -> str:
 
 def kind_at(scene: Scene, index: int) -> str:
     return scene.ask(index, "CONFIG GET db2-consistency")[0][1].decode()
-
-
-def argument_of(message: Message, method):
-    return method.decode_argument(msgspec.msgpack.decode(message.body)[1]) if message.rpc == method.name else None
-
-
-def is_action(message: Message, action: Action) -> bool:
-    return message.rpc == CLOSE.name and argument_of(message, CLOSE).action == action
 
 
 @pytest.mark.slow_cases

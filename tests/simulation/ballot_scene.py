@@ -14,6 +14,7 @@ import msgspec
 from respkv.consensus.ballots import Kind, writes_in
 from respkv.consensus.messages import BALLOT
 from respkv.databases import SHARDED, linearizable_prefix, shown
+from respkv.linearizable.closings import CLOSE, Action
 from respkv.node import turns
 from respkv.simulation.clients import Reader
 from respkv.simulation.copies import held_record
@@ -55,6 +56,14 @@ class Message:
 
     def _question(self):
         return BALLOT.decode_argument(msgspec.msgpack.decode(self.body)[1])
+
+
+def argument_of(message: Message, method):
+    return method.decode_argument(msgspec.msgpack.decode(message.body)[1]) if message.rpc == method.name else None
+
+
+def is_action(message: Message, action: Action) -> bool:
+    return message.rpc == CLOSE.name and argument_of(message, CLOSE).action == action
 
 
 class Trap:

@@ -20,6 +20,7 @@ from respkv.cli.console.views import Picture
 from respkv.cli.fitness_warnings import harms_commands
 from respkv.cli.status_warnings import release_notes, warnings
 from respkv.client.units import show_count, show_databases, show_nodes
+from respkv.cluster.published import refuses_scripts
 from respkv.commands.cluster.reports import Node, Status
 
 CUTS_SHOWN_MAX: Final = 3
@@ -113,4 +114,6 @@ def _effect(picture: Picture) -> str:
         return "Not all nodes store writes"
     if any(harms_commands(node) for node in picture.status.nodes):
         return "Some commands can be slow or fail"
+    if any(refuses_scripts(node.unfinished) for node in picture.status.nodes):
+        return "Some scripts are refused with -CROSSSLOT"
     return "Every database in use can be read and written" if picture.status.databases else "No database has keys"

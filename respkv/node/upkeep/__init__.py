@@ -8,5 +8,5 @@
 `caches`       keeps databases within their limits; `eviction` chooses and deletes keys for it.
 `expiry`       drops expired values; `sweep_pace` paces its search of the tables.
 `flush`        drops what FLUSHALL removed.
-`cron`         publishes figures about the node once a second.
+`cron`         publishes figures about the node once a second; `refused_scripts` notices -CROSSSLOT for it.
 """

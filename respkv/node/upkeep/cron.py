@@ -21,6 +21,7 @@ from respkv.engine.latencies import estimate_untimed
 from respkv.engine.table import all_entries
 from respkv.leader.waking import Waking
 from respkv.metrics import NodeStatistics, SlowEvents
+from respkv.node.upkeep.refused_scripts import RefusedScripts
 from respkv.node.upkeep.table_survey import TableSurvey
 from respkv.search.cluster.indexing import Indexing
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
@@ -79,6 +80,7 @@ class Cron:
         self._facts = facts
         self._slow_events = slow_events
         self._statistics = statistics
+        self._refused_scripts = RefusedScripts(statistics)
         self._hints = local.hints
         self._membership = local.membership
         self._replica = local.replica
@@ -185,6 +187,8 @@ class Cron:
         """Tell all nodes at once, so that a lifted `hold-format` refuses no further command."""
         of_links = unfinished_changes(self._settings, links_not_renewed=self._facts.get("links_not_renewed", 0))
         words = [of_links, published.HOLD if self._settings.hold_format else "", *self._cluster.unmet_consistency()]
+        if self._refused_scripts.are_recent(self._turn.now) and self._cluster.is_spread:
+            words.append(published.CROSS_SLOT)
         text, membership = ",".join(filter(None, words)), self._membership
         if text != (membership.application_value(self._me, published.UNFINISHED) or ""):
             membership.publish(published.UNFINISHED, text)
