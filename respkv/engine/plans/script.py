@@ -62,7 +62,7 @@ from respkv.leader.key_names import HeldNames, NotListedError
 from respkv.leader.script_cache import FIXED_S_MAX, ScriptNode, Scripts
 from respkv.resp.budget import PART_BYTES
 from respkv.resp.replies import blobs_in
-from respkv.resp.writer import NULL_ARRAY_2, bulk
+from respkv.resp.writer import NULL_ARRAY_2, bulk, integer
 from respkv.scripting.interpreter import NO_MEMORY, Caller, Script
 from respkv.storage.section_cache import SEARCH_S_PER_TURN
 from respkv.transport.bounds import bytes_in
@@ -92,6 +92,8 @@ _UNDOING: Final = (NO_MEMORY, b"-CROSSSLOT ")
 SHOWN_BYTES_MAX: Final = 1 << 20
 """MONITOR shows the calls of a script until their lines have this length. They wait in memory until the script has
 ended."""
+MANY_KEYS: Final = 100
+"""A script that has run out of time after finding this many further keys moves to a thread without starting again."""
 SPELLINGS_MAX: Final = 2000
 """How many names of commands are remembered. Each can be written in many ways."""
 
@@ -192,6 +194,11 @@ def _check_written(size: int) -> None:
         raise ScriptEndedError(f"it has written more than {WRITTEN_BYTES_MAX >> 20} MiB")
 
 
+def _count_uses(uses: Uses, is_written: dict[bytes, bool]) -> None:
+    for key, is_write in is_written.items():
+        uses.setdefault(key, [0, 0])[int(is_write)] += 1
+
+
 def why_not_copied(db: Keyspace, keys: list[bytes]) -> str:
     """Return the end of a sentence if the keys of a long script are too large to be copied, or nothing."""
     elements = scripts_in(db).node.elements
@@ -237,6 +244,10 @@ class ScriptRun(Caller):
         """Keys that this node has to ask about before the script can start again."""
         self._is_cold = False
         """Whether one of them is not in memory, so that nothing may be written."""
+        self._has_met_cold = False
+        """Whether any key was not in memory at first. Then the time of this run says little about the next one."""
+        self._undeleted: set[bytes] = set()
+        """Keys whose deletion is put off, because this run will be discarded."""
         if scripts.has_used_turn() and scripts.may_restart:
             raise NotReadyError
         if asked is None:
@@ -269,12 +280,17 @@ class ScriptRun(Caller):
             pass
         except ScriptEndedError as ended:
             # A script that lacks keys has read what this node happens to hold, and might never have ended.
-            if not self._needed:
+            if not self._needed or self._would_take_long(ended):
                 return self._end(ended)
         finally:
             self._scripts.note_time(script, self.clock() - self.started)
         self._take_back()
         raise NotReadyError(keys=self._needed)
+
+    def _would_take_long(self, ended: ScriptEndedError) -> bool:
+        """Return whether a run that lacks keys was so busy with them that further runs here would only waste time."""
+        is_busy = str(ended) == _TOO_LONG and len(self._needed) >= MANY_KEYS and not self._has_met_cold
+        return is_busy and not self._obstacle_to_copies()
 
     def _end(self, ended: ScriptEndedError) -> bytes:
         """Undo what the script has written, and let it run in a thread, or raise an error."""
@@ -368,10 +384,11 @@ class ScriptRun(Caller):
             if key not in known:
                 self._admit(key)
         used = named if allowed.command.further_keys is None else named + self._admit_further(allowed, words)
+        if self._needed and (put_off := self._put_off_deletion(allowed, used)):
+            return put_off
         db.note_uses(allowed.command.shown_name, allowed.command.group, named)
         if self._uses is not None:
-            for key, is_write in written_or_read(allowed.command, words, named).items():
-                self._uses.setdefault(key, [0, 0])[int(is_write)] += 1
+            _count_uses(self._uses, written_or_read(allowed.command, words, named))
         if allowed.is_write:
             self._begin_write(used)
             if allowed.may_add and not self._scripts.allows_oom:
@@ -402,6 +419,25 @@ class ScriptRun(Caller):
                 self._scripts.transaction.written_bytes(used)
                 self._scripts.transaction.check_sections()
         return reply
+
+    def _put_off_deletion(self, allowed: _Allowed, keys: list[bytes]) -> bytes:
+        """Return the reply of DEL or UNLINK in a run that will be discarded (rule 3), or nothing for other commands.
+
+        A key is deleted only if the script uses it again. Deleting and restoring it costs much more than finding it.
+        """
+        db, undeleted = self._db, self._undeleted
+        if self.clock() > self.end:
+            self._extend_or_end()
+        for key in keys:
+            if key in undeleted:
+                undeleted.remove(key)
+                self._begin_write([key])
+                db.delete(key)
+                db.end()
+        if allowed.command.name not in {"DEL", "UNLINK"} or self._is_read_only:
+            return b""
+        undeleted.update(keys)
+        return integer(len({key for key in keys if db.exists(key)}))
 
     def _check_room(self, allowed: _Allowed, named: list[bytes]) -> None:
         """Raise OutOfMemoryError if a command may not add to its keys."""
@@ -449,6 +485,7 @@ class ScriptRun(Caller):
         if self._admitted_bytes > WRITTEN_BYTES_MAX:
             raise ScriptEndedError(f"the names of its keys take more than {WRITTEN_BYTES_MAX >> 20} MiB")
         is_cold = not db.has_loaded([key])
+        self._has_met_cold = self._has_met_cold or is_cold
         is_current = key in db.known
         if is_current and db.rules.is_linearizable:
             is_blocked = is_cold or key in reservations_in(db).reserved
