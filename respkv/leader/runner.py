@@ -30,7 +30,7 @@ from respkv.leader.batching import (
 from respkv.leader.blocked import BlockedCommands
 from respkv.leader.host import CommandHost
 from respkv.leader.internal_names import ELSEWHERE, WAIT
-from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job, is_deletion
+from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, RESTARTS_MAX, Job, is_deletion
 from respkv.leader.notifications import EXPIRED
 from respkv.leader.summaries import Summaries
 from respkv.pulse import PULSE
@@ -46,6 +46,8 @@ WRITTEN_RATIO: Final = 32
 replicas."""
 FURTHER_RESTARTS: Final = 100
 """In a linearizable database no script may see a key that was not asked about, so it starts again more often."""
+RESTARTS_BEFORE_BLOCKING: Final = 2
+"""After this many restarts, a script reads cold keys from the disk while it runs. It may find only one per restart."""
 
 
 def is_exempt(job: Job, writes: Writes) -> bool:
@@ -232,6 +234,9 @@ class CommandRunner:
         keyspace.note_partition(job.keys[0], job.partition)
         if job.sought:
             self._host.scripts.texts.sought = job.sought
+        may_block = job.restarts_left <= RESTARTS_MAX - RESTARTS_BEFORE_BLOCKING
+        if may_block:
+            self._host.scripts.may_block = True
         try:
             if self._store.elements.is_full:
                 self.check_room(job.run, job.keys)
@@ -254,8 +259,8 @@ class CommandRunner:
             self._internal_error(error)
             job.reply = INTERNAL_ERROR
         finally:
-            if not job.restarts_left:
-                self._host.scripts.has_restarted = False
+            if may_block:
+                self._host.scripts.may_block = self._host.scripts.has_restarted = False
             if job.sought:
                 self._host.scripts.texts.sought = NO_ITEMS
         keyspace.end()

@@ -374,6 +374,8 @@ class Scripts:
         """In a thread: whether the database was above its limit when the thread began."""
         self.has_restarted = False
         """Whether the current script has used up its restarts."""
+        self.may_block = False
+        """Whether the current script has restarted so often that it reads cold keys from the disk while it runs."""
         self.changed_elsewhere: set[str] = set()
         """The libraries that were loaded or deleted on another node since this node last changed them."""
         self._loaded: dict[str, Library] | None = None

@@ -40,6 +40,9 @@ class CachedRows:
         """Never read the keys in `awaited`, which queued requests wait for (rule 3). The caller keeps it up to date."""
         self._awaited = awaited
 
+    def is_awaited(self, key: bytes) -> bool:
+        return key in self._awaited
+
     def get(self, partition: int, key: bytes) -> bytes | None:
         """Return the cached record, or ABSENT if there is no such row.
 

@@ -1,6 +1,6 @@
 """Requests wait here while their keys are loaded from the tables (RocksDB). Pure.
 
-Commands never block on the disk. A request for a *cold* key, one that is not in memory, is queued instead. The caller
+A request for a *cold* key, one that is not in memory, is queued, so that it does not block on the disk. The caller
 starts the loads that appear in `requests`, and passes their results to `loaded`, which runs the requests that are
 ready.
 

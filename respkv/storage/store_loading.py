@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from respkv.datatypes.collection import Collection, without_flushed
+from respkv.storage.freeze import in_tables
 from respkv.storage.paged_rows import cells_bytes, is_root
 from respkv.storage.section_rows import refers_to_rows
 from respkv.storage.store import Store
@@ -46,6 +47,19 @@ def cold(store: Store, keys: Iterable[bytes]) -> list[tuple[int, bytes]]:
         if not recall(store, partition, key):
             cold.append((partition, key))
     return cold
+
+
+def load_blocking(store: Store, key: bytes) -> bool:
+    """Load a cold key while the event loop waits for the disk. Returns whether it did.
+
+    It does not if a queued request waits for the key, because the caller would overtake that request.
+    """
+    cache = store.elements.cache
+    if not cache.is_connected or store.cached_rows.is_awaited(key):
+        return False
+    partition = store.layout.partition(key)
+    loaded(store, partition, key, cache.row(in_tables(partition), key))
+    return True
 
 
 def loaded(store: Store, partition: int, key: bytes, record: bytes | None) -> None:

@@ -1,7 +1,7 @@
 """Runs the commands of a script on the leader of its keys, all within one turn.
 
-A script has to be atomic, so it cannot wait for the disk or for another node while it runs. But it may use keys that it
-has not declared, which may be outdated on this node or not in memory, and it may run too long for one turn. So the
+A script has to be atomic, so nothing else may run while it waits for the disk or another node. But it may use keys that
+it has not declared, which may be outdated on this node or not in memory, and it may run too long for one turn. So the
 leader runs it optimistically. `ScriptRun` checks each `redis.call`, runs the command on the keyspace, and remembers the
 old state of each key that it writes. If the script needs a further key, its writes are undone, the leader loads the key
 and asks the other replicas about it, and the script starts again. If it takes too long, its writes are undone as well,
@@ -20,6 +20,8 @@ cannot run there, it ends with an error and changes nothing.
 Rule 5: What a script publishes is sent once its changes have a quorum.
 Rule 6: A refusal (`RefusalError`) after the first write, or in a transaction, ends the script and undoes it. Other
 errors leave its writes, as in Redis.
+Rule 7: A key that is not in memory seems to be missing, so rule 3 ends at the next write. A script that keeps starting
+again therefore reads such keys from the disk while it runs, within its time limit (`Scripts.may_block`).
 """
 
 from __future__ import annotations
@@ -65,6 +67,7 @@ from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_ARRAY_2, bulk, integer
 from respkv.scripting.interpreter import NO_MEMORY, Caller, Script
 from respkv.storage.section_cache import SEARCH_S_PER_TURN
+from respkv.storage.store_loading import load_blocking
 from respkv.transport.bounds import bytes_in
 from respkv.transport.steps import Lead, Pause, Steps
 from respkv.versions.records import STRING
@@ -487,6 +490,9 @@ class ScriptRun(Caller):
         is_cold = not db.has_loaded([key])
         self._has_met_cold = self._has_met_cold or is_cold
         is_current = key in db.known
+        if is_cold and self._scripts.may_block and load_blocking(db.store, key):
+            # It starts again with this key, so that a slow disk does not use up the time of the run that counts.
+            is_cold = is_current = False
         if is_current and db.rules.is_linearizable:
             is_blocked = is_cold or key in reservations_in(db).reserved
             is_current = not (is_blocked or db.has_expired(key) or hashes.has_expired_fields(db, key))
