@@ -235,15 +235,14 @@ class CommandRunner:
         if job.sought:
             self._host.scripts.texts.sought = job.sought
         may_block = job.restarts_left <= RESTARTS_MAX - RESTARTS_BEFORE_BLOCKING
-        if may_block:
-            self._host.scripts.may_block = True
         try:
             if self._store.elements.is_full:
                 self.check_room(job.run, job.keys)
             if keyspace.rules.is_linearizable:
                 self._delete_expired(job)
-            elif not job.restarts_left:
-                self._host.scripts.has_restarted = True
+            if may_block:
+                self._host.scripts.may_block = True
+                self._host.scripts.has_restarted |= not (job.restarts_left or keyspace.rules.is_linearizable)
             if self._store.elements.is_full:
                 job.reply = self.call_while_full(job.run, job.words, job.keys)
             else:

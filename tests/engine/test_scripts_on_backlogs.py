@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+
 import pytest
 
 from respkv.storage import store_loading
@@ -27,7 +29,9 @@ def move_to_disk(process: Process) -> None:
     node = process.node
     node.store.elements.cache.connect(lambda number, key: process.tables[from_tables(number)[0]].get(key))
     node.executor.limits.gathered_bytes_max = 1000
-    node.scripts.clock = lambda: 0.0
+    # The jobs take longer than a script with few keys may.
+    ticks = itertools.count()
+    node.scripts.clock = lambda: next(ticks) * 0.002
 
 
 @pytest.mark.parametrize(
@@ -53,6 +57,17 @@ def test_a_script_takes_jobs_from_the_disk(nodes: int, database: int, *, is_in_t
         assert client(*words) == total
     assert client("LLEN", "{q}") == 2000 - JOBS_COUNT
     assert client("EXISTS", *[f"{{q}}{number}" for number in range(JOBS_COUNT + 1)]) == 1
+
+
+def test_a_script_that_uses_ever_more_keys_beside_a_large_queue_is_ended() -> None:
+    world = World()
+    client = world.connect()
+    client("RPUSH", "{q}", *range(2000))
+    world.run(0.1)
+    move_to_disk(world.processes[0])
+    endless = "redis.call('LPOP', KEYS[1]) for n = 1, math.huge do redis.call('EXISTS', KEYS[1] .. n) end"
+    assert "it took longer than" in str(client("EVAL", endless, 1, "{q}"))
+    assert client("LLEN", "{q}") == 2000
 
 
 def test_a_blocking_read_does_not_overtake_a_request_that_waits_for_the_key() -> None:

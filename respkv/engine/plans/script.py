@@ -80,6 +80,10 @@ RESERVED_S: Final = 5.0
 _WITHOUT_COPY: Final = " (use several shorter scripts, which need no copy)"
 COPIED_BYTES_MAX: Final = 256 << 20
 """The large collections of a script that takes long may have this length when they are packed."""
+EXTRA_S_PER_KEY: Final = 0.005
+EXTRA_S_MAX: Final = 5.0
+"""A script that cannot move to a thread gets extra time for each key that it uses, up to this much. Job queues move a
+thousand jobs in one script, and their users cannot choose a smaller batch."""
 _TOO_LONG: Final = f"it took longer than {FIXED_S_MAX * 1000:.0f} ms"
 _UNKNOWN: Final = "Unknown Redis command called from script"
 _ALL_SHARDS: Final = (
@@ -227,6 +231,8 @@ class ScriptRun(Caller):
         super().__init__(scripts.clock, seconds_max)
         self._spare_s = FIXED_S_MAX - seconds_max
         """The further time that the script gets if it turns out to use keys that are too large for a thread."""
+        self._extra_s = 0.0
+        """The time that it has got beyond that, for the number of its keys."""
         self._db = db
         self._scripts = scripts
         self._cache = scripts.node.elements.cache
@@ -529,9 +535,11 @@ class ScriptRun(Caller):
         return False
 
     def _extend_or_end(self) -> None:
-        """End a script whose time is up, unless it has time to spare and could not go on in a thread."""
-        if self._spare_s and why_not_copied(self._db, self._ready):
-            self.end, self._spare_s = self.end + self._spare_s, 0.0
+        """End a script whose time is up, unless it could not go on in a thread and is due more time."""
+        extra_s = min(len(self._ready) * EXTRA_S_PER_KEY, EXTRA_S_MAX)
+        due_s = self._spare_s + extra_s - self._extra_s
+        if due_s > 0 and (self._extra_s or why_not_copied(self._db, self._ready)):
+            self.end, self._spare_s, self._extra_s = self.end + due_s, 0.0, extra_s
         if self.clock() > self.end:
             raise ScriptEndedError(_TOO_LONG)
 
