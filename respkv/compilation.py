@@ -83,8 +83,8 @@ _HOT_BY_PACKAGE: Final = {
     "commands.sorted_sets": "basic ranges geo geo_searches",
     "commands.streams": "basic reads",
     "commands.strings": "counters basic",
-    "node.clients": "script_pipelines schedule offered redirects command_stats shortcuts session transaction dispatch "
-    "transaction_pipelines admission client_writes",
+    "node.clients": "scopes script_pipelines schedule offered redirects command_stats shortcuts session transaction "
+    "dispatch transaction_pipelines admission client_writes",
     "node.membership": "topology clock_watch probation",
     "node.peers": "sifting late_calls lost_answers rpc_server frame_handlers",
     "node.upkeep": "expiry caches eviction unloading persistence cron",

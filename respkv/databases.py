@@ -122,6 +122,18 @@ def prefix_of(key: bytes) -> bytes:
     return key[:PREFIX_BYTES] if key[NUMBER_AT] < _TOGETHER_END else SHARDED
 
 
+def scope_of(key: bytes) -> bytes:
+    """Return a name for the keys whose commands keep their order in a pipeline: the database, or the hash tag.
+
+    It is empty for a key of the spread database that has no tag.
+    """
+    if is_together(key):
+        return key[:PREFIX_BYTES]
+    start = key.find(b"{")
+    end = key.find(b"}", start) if start >= 0 else 0
+    return key[start : end + 1] if start >= 0 and end > start + 1 else b""
+
+
 def database_of(key: bytes) -> int:
     """Return the number of the database of a stored key, or of a prefix."""
     return key[NUMBER_AT] % DATABASES if is_together(key) else 0

@@ -224,6 +224,11 @@ LATE_STANDALONE: Final = Feature(
     "a single leader for database 0 of a running cluster",
     "`CONFIG SET cluster-enabled no`. It waits for the switch",
 )
+PIPELINE_ORDER: Final = Feature(
+    9,
+    "the order of a pipeline across keys",
+    "none is needed once the client's node and the leader are upgraded",
+)
 FEATURES: Final = tuple(each for each in list(globals().values()) if isinstance(each, Feature))
 """All of the above. The table in docs/reference/upgrading.md is generated from it."""
 

@@ -12,6 +12,7 @@ from respkv.config.eviction import EVICTION_POLICIES
 
 AVAILABLE, LINEARIZABLE = "available", "linearizable"
 CLUSTER_ENABLED = "cluster-enabled"
+BY_KEY = "key"
 SHARDS = "db0-shards"
 """The ring keeps this directive, as it does `dbN-consistency`."""
 
@@ -37,6 +38,10 @@ class Databases:
     maxmemory_policy = PerDatabase(Choice("", choices=EVICTION_POLICIES))
     """Which keys of this database are evicted, instead of maxmemory-policy. The limit is its own dbN-maxmemory, or
     without one the maxmemory of each node. With noeviction it loses no keys to any limit, which protects a queue."""
+    pipeline_order = PerDatabase(Choice("", choices=("full", BY_KEY)))
+    """Among which keys a connection's commands take effect in order. Unset is `full`: the whole database, or each hash
+    tag if it is distributed. With `key`, that holds only for each key, and pipelines that mix GET and SET are several
+    times faster. That suits caches. A linearizable database always keeps the full order."""
 
 
 PER_DATABASE: tuple[PerDatabase[Any], ...] = tuple(

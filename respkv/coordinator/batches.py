@@ -41,7 +41,7 @@ whatever they are."""
 class ReplyQueue:
     """A client connection, as the coordinator sees it."""
 
-    __slots__ = ("busy", "last", "last_led", "nil", "pending")
+    __slots__ = ("busy", "has_ordered_gets", "last", "last_led", "nil", "pending")
 
     def __init__(self, nil: bytes) -> None:
         """`nil` is the reply for missing keys."""
@@ -54,7 +54,9 @@ class ReplyQueue:
         self.pending: deque[ReplySlot] = deque()
         self.busy: dict[bytes, str] = {}
         """What uses each key of the pending commands: READS, BLIND_WRITES, ONE_COMMAND, or the id of the leader that
-        runs them in order."""
+        runs them in order. A scope (see `databases.scope_of`) has an entry too."""
+        self.has_ordered_gets = False
+        """Whether several pending GETs have one scope."""
 
     def drain(self) -> None:
         """Send the replies that are known now, in the order of the commands."""
@@ -271,6 +273,7 @@ class ReadBatch(ReadTally):
         "conns",
         "count",
         "differs",
+        "is_ordered",
         "keys",
         "local",
         "long_bytes",
@@ -307,6 +310,8 @@ class ReadBatch(ReadTally):
         """For RESPKV LAST, once `keys` and `best` are dropped: their number, and the stamp of the last record."""
         self.long_bytes = 0
         """What it adds to `RequestStats.long_bytes`."""
+        self.is_ordered = False
+        """Whether some client has several GETs of one scope in it."""
         self.differs = False
         """Whether the answers differ."""
         self.queue_was_full = False

@@ -25,6 +25,7 @@ from respkv.coordinator.request_stats import RequestStats
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.routes import Route
 from respkv.coordinator.tallies import NO_REPLICA, refusal
+from respkv.databases import scope_of
 from respkv.datatypes.collection import merge
 from respkv.datatypes.packed import value_in
 from respkv.errors import ClientError, NoQuorumError, Outcome, OverloadedError, PeerProtocolError, QuorumTimeoutError
@@ -44,6 +45,7 @@ from respkv.versions.records import (
     TYPE_AT,
     VALUE,
     context_end,
+    is_collection,
     is_visible,
     newest_stamp_of,
 )
@@ -498,6 +500,8 @@ class Reads:
         """Answer everybody who waits, except those whose records have to be repaired first."""
         batch.open = False
         self._request_stats.statistics.reads_total += len(batch.keys)
+        if batch.is_ordered:
+            self._keep_order(batch)
         held = self._repairs.begin(batch) if batch.differs else 0
         if batch.sequence:
             count = len(batch.keys)
@@ -533,6 +537,23 @@ class Reads:
         self._let_go(batch)
         if not batch.waiting:
             self._forget(batch)
+
+    def _keep_order(self, batch: ReadBatch) -> None:
+        """Pass a client's GETs to the leader, from the first whose copies differ or that finds a counter.
+
+        Replicas answer at different times, so their records are the state of one moment only if they agree.
+        """
+        passing: set[ReplyQueue] = set()
+        for index, record in enumerate(batch.best):
+            conn = batch.conns[index]
+            is_doubted = is_collection(record) or (batch.differs and _differs_at(batch, index))
+            if not is_doubted and not (passing and conn in passing):
+                continue
+            reply_slot, key = batch.reply_slots[index], batch.keys[index]
+            if not isinstance(reply_slot, int) and conn.has_ordered_gets and scope_of(key):
+                passing.add(conn)
+                batch.reply_slots[index], batch.conns[index] = [None], NOBODY
+                self._request_stats.ask_leader(key, record, reply_slot, conn)
 
     def _let_go(self, batch: ReadBatch) -> None:
         self._request_stats.long_bytes -= batch.long_bytes
@@ -684,3 +705,7 @@ def _take_early(batch: ReadBatch) -> dict[NodeId, list[bytes]]:
         return {}
     early, confirmation.early = confirmation.early, {}
     return early
+
+
+def _differs_at(batch: ReadBatch, index: int) -> bool:
+    return any(records[index] != batch.best[index] for _, records in batch.answers)

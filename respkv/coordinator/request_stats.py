@@ -113,18 +113,24 @@ class RequestStats:
     def answer(self, key: bytes, record: bytes, reply_slot: ReplySlot, conn: ReplyQueue) -> None:
         """Answer a plain GET. Only the leader of a key knows the value of a string that is a collection."""
         if is_collection_of(record, STRING) and is_visible(record, self._turn.wall_ms):
-            asked_at = self._turn.now
             self.statistics.keys.hits_total += 1
-
-            def on_reply(reply: bytes) -> None:
-                if reply.startswith(b"-"):
-                    self.report_reads(asked_at, [(key, reply_slot, conn)], reply)
-                reply_slot[0] = conn.nil if reply == NULL_2 else reply
-                conn.drain()
-
-            self.lead([b"GET", key], None, on_reply, 2)
+            self.ask_leader(key, record, reply_slot, conn)
         else:
             reply_slot[0] = self.reply(record, conn)
+
+    def ask_leader(self, key: bytes, record: bytes, reply_slot: ReplySlot, conn: ReplyQueue) -> None:
+        """Let the leader answer a plain GET. If it fails to, the quorum's record does, unless that is a collection."""
+        asked_at = self._turn.now
+
+        def on_reply(reply: bytes) -> None:
+            if reply.startswith(b"-") and not is_collection_of(record, STRING):
+                reply = self.reply(record, conn)
+            elif reply.startswith(b"-"):
+                self.report_reads(asked_at, [(key, reply_slot, conn)], reply)
+            reply_slot[0] = conn.nil if reply == NULL_2 else reply
+            conn.drain()
+
+        self.lead([b"GET", key], None, on_reply, 2)
 
     def reply(self, record: bytes, conn: ReplyQueue) -> bytes:
         """Return the reply to a plain GET, and count a hit or a miss."""

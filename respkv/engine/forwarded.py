@@ -25,6 +25,8 @@ class Commands(msgspec.Struct, array_like=True):
     """That of the sender's ring."""
     passed: list[Passed]
     tickets: Tickets = []
+    followers: list[int] = []
+    """The places of the commands with `Job.follows`."""
 
 
 COMMANDS: Final = RpcMethod("commands", argument=packed(Commands), answer=packed(list[tuple[int, bool, bytes]]))
@@ -32,6 +34,6 @@ COMMANDS: Final = RpcMethod("commands", argument=packed(Commands), answer=packed
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
-def encode_commands(epoch: int, passed: list[Passed], tickets: Tickets) -> bytes:
-    """Return the argument of `COMMANDS`. Releases before 0.9.0 refuse a third field, even if it is empty."""
-    return _encode((epoch, passed, tickets) if tickets else (epoch, passed))
+def encode_commands(epoch: int, passed: list[Passed], tickets: Tickets, followers: list[int]) -> bytes:
+    """Return the argument of `COMMANDS`. Releases before 0.9.0 refuse the last two fields, even if they are empty."""
+    return _encode((epoch, passed, tickets, followers) if tickets or followers else (epoch, passed))

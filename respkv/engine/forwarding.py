@@ -21,7 +21,9 @@ from typing import Any, Final
 
 import msgspec
 
+from respkv import formats
 from respkv.cluster.live_nodes import LiveNodes
+from respkv.cluster.upgrades import Upgrades
 from respkv.config.quorums import Quorums
 from respkv.consensus.ledgers import Numbered
 from respkv.coordinator.operations import Operations
@@ -34,7 +36,6 @@ from respkv.engine.retries import SILENT_LEADER, Retries, needs_ticket
 from respkv.engine.spec import Command
 from respkv.engine.table import find_forwarded
 from respkv.errors import ClientError, NoQuorumError, Outcome, PeerProtocolError, QuorumTimeoutError
-from respkv.formats import Features
 from respkv.ids import NodeId
 from respkv.leader.blocked import WAIT_MAX_S
 from respkv.leader.executor import Executor
@@ -63,13 +64,14 @@ def _as_sent(quorum: Quorums | None) -> object:
 class Forwarding:
     """Commands that run on the leaders of their keys."""
 
-    def __init__(self, operations: Operations, executor: Executor, live: LiveNodes, features: Features) -> None:
+    def __init__(self, operations: Operations, executor: Executor, live: LiveNodes, upgrades: Upgrades) -> None:
         self.live = live
         self._operations = operations
         self._executor = executor
         self._coordinator = operations.coordinator
         self._turn = operations.coordinator.turn
-        self._retries = Retries(operations, features, start=self.start, publish=executor.publish)
+        self._upgrades = upgrades
+        self._retries = Retries(operations, upgrades, start=self.start, publish=executor.publish)
         self._opened: dict[NodeId, list[Job]] = {}
         self._waits: dict[NodeId, list[Job]] = {}
         """Commands of this turn that may wait at their leader, and need a longer timeout."""
@@ -226,7 +228,8 @@ class Forwarding:
             )
             for job in jobs
         ]
-        body = encode_commands(table.ring.epoch, passed, _tickets_of(jobs) if table.ring.linearizable else NO_ITEMS)
+        tickets = _tickets_of(jobs) if table.ring.linearizable else NO_ITEMS
+        body = encode_commands(table.ring.epoch, passed, tickets, self._followers(leader, jobs))
         if len(body) > LONG_BYTES:
             wait_s += extra_time_s(jobs)
         # Commands that have waited for a leader do not get their whole time once more.
@@ -240,6 +243,10 @@ class Forwarding:
         call = PendingRpc(leader, on_answer, COMMANDS.decode_answer, sent_at=now + wait_s, timeout_s=timeout_s)
         call.left = len(jobs)
         self._operations.rpc.send(call, COMMANDS.name, body)
+
+    def _followers(self, leader: NodeId, jobs: list[Job]) -> list[int]:
+        places = [place for place, job in enumerate(jobs) if job.follows]
+        return places if places and self._upgrades.is_read_by(leader, feature=formats.PIPELINE_ORDER) else NO_ITEMS
 
     def _answered(self, waiting: list[Job | None], leader: NodeId, answer: Any) -> None:
         """Take replies: some of them, an error for all that are left, or None if the leader did not answer in time."""
@@ -317,6 +324,7 @@ class Forwarding:
         commands, numbered = argument.passed, _numbered_by_place(argument.tickets)
         sender = Sender(request.source, epoch=argument.epoch, told_after=request.sent_after)
         open_places: set[int] = set()
+        followers = set(argument.followers)
         for place, passed in enumerate(commands):
             words, joined, _, _, seen, _, forwarded_version = passed
             command = find_forwarded(words)
@@ -333,6 +341,7 @@ class Forwarding:
                 self.reply(request, place, NOT_KNOWN * max(len(joined), 1), has_replaced=False)
                 continue
             job.write_by, job.numbered = write_by, numbered.get(place) if numbered else None
+            job.follows = len(followers) > 0 and place in followers
             if words[0] == WAIT:
                 if not place:
                     open_places.update(range(len(commands)))

@@ -27,6 +27,8 @@ return nothing only if the stream has nothing for its whole line, whatever its C
 Rule 10: The waits of an unresponsive node end with ELSEWHERE, because it may return with its links intact. Its offers
 end too: a late take is an ordinary pop. Its other reservations stay, because a late LMOVE would still add its element
 to the destination.
+Rule 11: A command that follows others in its pipeline (`Job.follows`) is held while a command from the same node is
+held in its scope. Otherwise it could overtake that one.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ from typing import Final
 
 import msgspec
 
-from respkv.databases import is_linearizable
+from respkv.databases import is_linearizable, scope_of
 from respkv.datatypes.kinds.streams import STREAM_KIND
 from respkv.datatypes.types.consumer_groups import Group
 from respkv.errors import BusyScriptError, ClientError, Outcome, QuorumTimeoutError
@@ -129,6 +131,8 @@ class BlockedCommands:
         """Commands whose keys are reserved, and later commands that share a key with them."""
         self._held_keys: set[bytes] = set()
         """All keys of the commands in `_held`."""
+        self._held_scopes: set[tuple[NodeId, bytes]] = set()
+        """Their sources and scopes, except for waits, which nothing follows."""
         self._held_due = math.inf
         """When to check next for held commands whose deadline has passed."""
         self._unclaimed: dict[bytes, Job] = {}
@@ -196,6 +200,8 @@ class BlockedCommands:
             return len(job.words) > 3 and self._offers.holds(job)
         if job.words[0] in {INSIDE, BARRIER, CLOSE} or not (reserved or held_keys):
             return False
+        if job.follows and (job.source(), scope_of(job.keys[0])) in self._held_scopes:
+            return self._hold(job)
         taken = [key for key in job.keys if key in reserved or key in held_keys]
         if len(taken) == 1 and taken[0] not in held_keys and self._offers.are_shared(taken[0]):
             key = taken[0]
@@ -213,12 +219,18 @@ class BlockedCommands:
             keys = [key for each in (reserved, held_keys, busy) for key in self._first_in_group(keys[0], each)]
         if not any(key in reserved or key in held_keys for key in keys) or self._may_join(job):
             return False
-        if busy:
-            for key in busy.keys() & keys:
+        return self._hold(job, keys)
+
+    def _hold(self, job: Job, keys: list[bytes] | None = None) -> bool:
+        """Hold a command, or refuse it if a slow script has one of these keys, by default its own. Returns True."""
+        if busy := self._reservations.busy:
+            for key in busy.keys() & (keys or job.keys):
                 job.refuse(BusyScriptError(is_function=busy[key]))
                 return True
         self._held.append(job)
-        held_keys.update(job.keys)
+        self._held_keys.update(job.keys)
+        if job.words[0] != WAIT:
+            self._held_scopes.add((job.source(), scope_of(job.keys[0])))
         self._held_due = min(self._held_due, job.write_by)
         return True
 
@@ -517,6 +529,7 @@ class BlockedCommands:
             self._is_released = False
             held, self._held = self._held, []
             self._held_keys.clear()
+            self._held_scopes.clear()
             self._held_due = math.inf
             # Waits arrive in any order (rule 1). Sort them by age, and leave the other commands in their places.
             waits = iter(
@@ -568,6 +581,9 @@ class BlockedCommands:
     def _fail_held(self, jobs: list[Job]) -> None:
         self._drop_held(jobs)
         self.give_up(jobs, _RESERVED)
+
+    def has_held(self) -> bool:
+        return len(self._held) > 0
 
     def _drop_held(self, jobs: list[Job]) -> None:
         """Remove some held commands. Those that were held only because they share a key with them can then resume."""

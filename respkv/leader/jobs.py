@@ -66,6 +66,7 @@ class Job:
 
     __slots__ = (
         "events",
+        "follows",
         "has_replaced",
         "held_since",
         "hops_count",
@@ -144,6 +145,8 @@ class Job:
         """How many parts have not ended, and how many more bytes their replies may take."""
         self.last: Any = None
         """The write that the reply waits for, or the node that the command was sent to."""
+        self.follows = False
+        """Whether it must not overtake a pending command of its connection in the same scope."""
         self.numbered: Numbered | None = None
         """Set in a linearizable database, from format 9 on."""
 
@@ -230,7 +233,7 @@ class _Call(Job):
         super().__init__(
             whole.run, words, whole.keys, is_write=whole.is_write, is_blind=False, resp=whole.resp, quorum=whole.quorum
         )
-        self.partition = whole.partition
+        self.partition, self.follows = whole.partition, whole.follows
         self.write_by, self.held_since, self.hops_count = whole.write_by, whole.held_since, whole.hops_count
         self._whole = whole
 

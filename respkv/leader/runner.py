@@ -200,7 +200,7 @@ class CommandRunner:
         replies: list[bytes] = []
         events: list[Event | Message] = []
         is_awaited = self._reservations.is_followed and (
-            keyspace.rules.is_linearizable or self.waits.concern(job.keys[0])
+            keyspace.rules.is_linearizable or self.waits.concern(job.keys[0]) or (job.follows and self.waits.has_held())
         )
         if not (keyspace.has_fragments or is_awaited):
             for call in job.calls():

@@ -2,6 +2,7 @@
 
 `admission`      accepts and closes them.
 `session`        runs the commands of one client and sends the replies in order.
+`scopes`         has the rules that keep the order of a pipeline.
 `shortcuts`      decides which commands may skip the general path.
 `schedule`       decides which sessions go on.
 `offered`        refuses the commands that the mode of a connection lacks.

@@ -31,6 +31,7 @@ from respkv.node.clients.client_writes import ClientWrites, written_databases
 from respkv.node.clients.command_stats import CommandStats
 from respkv.node.clients.redirects import as_cluster_down
 from respkv.node.clients.schedule import ClientSchedule, ScheduledClient
+from respkv.node.clients.scopes import Scopes
 from respkv.node.clients.script_pipelines import PipelinedJob, ScriptPipeline
 from respkv.node.clients.shortcuts import Shortcuts
 from respkv.node.clients.transaction_pipelines import TransactionPipeline
@@ -60,6 +61,7 @@ class Dispatcher:
         "forwarding",
         "overloaded",
         "schedule",
+        "scopes",
         "shortcuts",
     )
 
@@ -82,6 +84,7 @@ class Dispatcher:
         self.overloaded = ""
         """Why commands with keys are refused in this turn, or empty."""
         self.shortcuts = Shortcuts(context)
+        self.scopes = Scopes()
         self._held_writers: dict[ScheduledClient, None] = {}
         """Sessions whose next command waits for eviction."""
 
@@ -165,12 +168,8 @@ class Dispatcher:
             check_divisible(command, request.words)
             if not command.is_write:
                 return self._run(command, request, read_each(request, keys), session, written=())
-        if self.is_led(command, request.words, keys) and not (command.blocks and request.may_wait):
-            # Only MSET writes several keys blindly. A client reads keys that keep siblings one by one, so each is
-            # written by itself.
-            if len(keys) == 1 or (
-                self._are_together(keys) and (is_linearizable(keys[0]) or not command.is_blind(request.words))
-            ):
+        if self.is_led(command, request.words, keys, session) and not (command.blocks and request.may_wait):
+            if self._is_one_job(command, request.words, keys, session):
                 return self.lead(command, request.words, keys, session, quorum=request.quorum).waiting.reply_slot
             written = self._written(command, request, queued, selected)
             return self._run(command, request, self._split(command, request, keys), session, written=written)
@@ -199,17 +198,46 @@ class Dispatcher:
         lines = [(command, request.words)] if queued is None else queued
         return written_databases(self.context, lines, selected=selected)
 
-    def is_led(self, command: Command, words: list[bytes], keys: list[bytes]) -> bool:
+    def is_led(self, command: Command, words: list[bytes], keys: list[bytes], session: ScheduledClient) -> bool:
         """Return whether a command runs on the leader of its keys."""
         if command.run is None:
             return False
         where = command.where_of(words)
         if where is Where.COPIES:
             return False
-        is_local = where is Where.HERE and not _are_linearizable(command, keys)
+        is_local = where is Where.HERE and not self.is_led_for_order(command, keys, session)
         if is_local and not (command.is_write and self._needs_leader(command, words, keys)):
             return False
         return self._are_together(keys) or command.splits
+
+    def _is_one_job(self, command: Command, words: list[bytes], keys: list[bytes], session: ScheduledClient) -> bool:
+        """Return whether a command for leaders need not be split.
+
+        Only MSET writes several keys blindly. A client reads keys that keep siblings one by one, so each is written by
+        itself.
+        """
+        if len(keys) == 1:
+            return True
+        return self._are_together(keys) and (
+            not command.is_blind(words) or self.is_led_for_order(command, keys, session)
+        )
+
+    def is_led_for_order(self, command: Command, keys: list[bytes], session: ScheduledClient) -> bool:
+        """Return whether a command that needs no leader goes there for the sake of its order (see `scopes`)."""
+        if _are_linearizable(command, keys):
+            return True
+        if not (session.is_pipelining and keys) or command.group == "pubsub":
+            return False
+        scope, coordinator = self.scopes.of(keys[0]), self.coordinator
+        if not scope or (len(keys) > 1 and any(self.scopes.of(key) != scope for key in keys)):
+            return False
+        policy, partition = coordinator.local_actor.policy, coordinator.store.partition(keys[0])
+        leader = coordinator.table.first_live[partition]
+        if leader in coordinator.table.suspects or (policy.is_used and any(map(policy.keeps_siblings, keys))):
+            return False
+        if session.busy.get(scope) == leader:
+            return True
+        return not (command.is_write or coordinator.table.routes[partition].instant_read)
 
     def _needs_leader(self, command: Command, words: list[bytes], keys: list[bytes]) -> bool:
         """Return whether a blind write has to run on the leader, for the events or the siblings of its keys."""
@@ -220,8 +248,10 @@ class Dispatcher:
             return True
         return policy.is_used and any(map(policy.keeps_siblings, keys))
 
-    def users_of(self, command: Command, words: list[bytes], keys: list[bytes]) -> dict[bytes, str]:
-        """Return who uses each key of a command, as in `ReplyQueue.busy`."""
+    def users_of(
+        self, command: Command, words: list[bytes], keys: list[bytes], session: ScheduledClient
+    ) -> dict[bytes, str]:
+        """Return who uses each key and each scope of a command, as in `ReplyQueue.busy`."""
         if _are_linearizable(command, keys):
             # A connection's commands on such a database keep their order. In shards, that holds within each slot.
             # Only the commands of one turn travel together. A later command could take another way, and overtake them
@@ -229,17 +259,24 @@ class Dispatcher:
             if len(keys) > 1 and is_sharded(keys[0]) and not self._are_together(keys):
                 return {self.order_of(key): ONE_COMMAND for key in keys}
             user = f"{self.executor.leader_of(keys[0])} {self.context.turn.number}"
-            return {self.order_of(keys[0]): user if self.is_led(command, words, keys) else ONE_COMMAND}
-        if self.is_led(command, words, keys):
-            return {key: self.executor.leader_of(key) for key in keys}
-        write = BLIND_WRITES if command.is_blind(words) else ONE_COMMAND
-        return dict.fromkeys(keys, write if command.is_write else READS)
+            return {self.order_of(keys[0]): user if self.is_led(command, words, keys, session) else ONE_COMMAND}
+        if self.is_led(command, words, keys, session):
+            users = {key: self.executor.leader_of(key) for key in keys}
+            way = users[keys[0]] if keys and self._is_one_job(command, words, keys, session) else ONE_COMMAND
+        else:
+            way = BLIND_WRITES if command.is_blind(words) else ONE_COMMAND
+            # WATCH has no `run`. A read that overtook it could miss a write which EXEC would not notice.
+            users = dict.fromkeys(keys, way if command.is_write or command.run is None else READS)
+        for key in keys:
+            if scope := self.scopes.of(key):
+                users[scope] = way
+        return users
 
     def order_of(self, key: bytes) -> bytes:
-        """Return a name for all keys whose commands keep their order with those on a linearizable key."""
+        """Return a name for all keys whose commands keep their order with those on a key."""
         if is_sharded(key):
             return b"%b%d" % (prefix_of(key), self.coordinator.store.layout.home_of(key))
-        return prefix_of(key)
+        return prefix_of(key) if is_linearizable(key) else self.scopes.of(key) or key
 
     def _are_together(self, keys: list[bytes]) -> bool:
         """Return whether all keys have the same home."""
@@ -257,6 +294,8 @@ class Dispatcher:
     ) -> ClientJob:
         """Run a command on the leader of its keys, which are together. A script waits for `send_scripts`."""
         job = ClientJob(self, command, words, keys=keys, session=session, quorum=quorum)
+        if session.busy and not is_linearizable(keys[0]) and (scope := self.scopes.of(keys[0])):
+            job.follows = scope in session.busy
         if command.group == "scripting":
             session.scripts.append(job)
             if command.load_script is None:

@@ -41,12 +41,14 @@ node's time."""
 class ScheduledClient(Client):
     """A session, as the schedule and the dispatcher see it."""
 
-    __slots__ = ("begin_by", "scripts", "sent_texts")
+    __slots__ = ("begin_by", "is_pipelining", "scripts", "sent_texts")
 
     def __init__(self, client_id: int, *, address: str, local_address: str, now: float) -> None:
         super().__init__(client_id, address=address, local_address=local_address, now=now)
         self.begin_by: float | None = None
         """When the backlog begins at the latest, if it waits because the node is starting. Otherwise None."""
+        self.is_pipelining = False
+        """Whether the command that begins has others before or behind it."""
         self.scripts: list[PipelinedJob] = []
         """The last commands, if they are scripts and have not been sent to their leaders yet."""
         self.sent_texts: dict[object, bytes] = {}

@@ -127,7 +127,7 @@ class _Together(CommandJob):
         super().__init__(INTERNAL[name], words, keys, resp=jobs[0].resp, quorum=jobs[0].quorum)
         self._pipeline = pipeline
         self.jobs = jobs
-        self.sent_at = now
+        self.sent_at, self.follows = now, jobs[0].follows
 
     def connection_id(self) -> int:
         return self.jobs[0].connection_id()

@@ -7,7 +7,8 @@ that cannot begin yet wait in a backlog. Common commands take a shortcut (see `s
 path*, which makes every check: rights, transactions, redirects and so on.
 
 Rule 1: Replies leave in the order of the commands. A command waits for earlier ones of its connection that use the same
-key, and the commands behind it wait with it. Scripts that follow each other keep their order in `script_pipelines`.
+key or scope in another way (see `scopes`), and the commands behind it wait with it. Scripts that follow each other keep
+their order in `script_pipelines`.
 EXEC waits for all commands, and all wait for it, except as `transaction_pipelines` allows.
 Rule 2: A plain GET or SET uses no generator, closure, dataclass or exception.
 Rule 3: An error of a command is its reply. Only bytes that are not a request close the connection, and
@@ -25,7 +26,7 @@ from typing import Any, Final
 
 import respkv.commands.registry  # noqa: F401 - fills the table of commands
 from respkv.commands.shared.expiry import MILLISECONDS, SECONDS, UNITS, usual_moment
-from respkv.coordinator.batches import BLIND_WRITES, LONG_VALUE_BYTES, ONE_COMMAND, READS, ReplySlot
+from respkv.coordinator.batches import BLIND_WRITES, LONG_VALUE_BYTES, ONE_COMMAND, READS, ReadBatch, ReplySlot
 from respkv.databases import is_linearizable, stored
 from respkv.engine.acl import check
 from respkv.engine.client import INTERNAL_USER, Client
@@ -53,8 +54,10 @@ GET: Final = COMMANDS["GET"]
 MGET: Final = COMMANDS["MGET"]
 SETEX: Final = COMMANDS["SETEX"]
 PSETEX: Final = COMMANDS["PSETEX"]
+PLAIN: Final = frozenset((GET, MGET, SET, SETEX, PSETEX))
 MULTI: Final = COMMANDS["MULTI"]
 EXEC: Final = COMMANDS["EXEC"]
+BRACE: Final = ord("{")
 RESUMED_AT_ONCE: Final = 64
 RESUMED_BYTES_MAX: Final = 256 << 10
 """With `maxmemory`, a turn begins about this much of a backlog, because writers are held only between turns."""
@@ -195,13 +198,13 @@ class Session(ScheduledClient):
         """Begin commands until one has to wait, and return how many have begun."""
         dispatcher, schedule = self._dispatcher, self._schedule
         coordinator, in_flight_max = dispatcher.coordinator, 0 if self._is_held or self._postponed else self._window
-        out, pending, busy, table = self.out, self.pending, self.busy, self._table
+        pending, busy, table, stats = self.pending, self.busy, self._table, coordinator.request_stats
         shortcuts, long_bytes_max = dispatcher.shortcuts, schedule.long_bytes_max()
         are_open, counts_keys = shortcuts.are_open(self.mode) and not schedule.is_starting, shortcuts.counts_keys
         admits_all = are_open and shortcuts.admit_all(self.mode)
         position = sets = gets = quick = 0
         self._schedule.touch(self)
-        command = None
+        command, self.is_pipelining = None, len(commands) > 1 or len(pending) > 0
         for words in commands:
             command = table.get(words[0])
             if len(pending) + self._joined_count >= in_flight_max:
@@ -212,32 +215,30 @@ class Session(ScheduledClient):
             may_skip = is_usual_now and not self._barrier and self.transaction is None
             if may_skip and command is not None and (len(words) == 3 if is_set else command is GET and len(words) == 2):
                 key = stored(self.prefix, words[1])
-                if (self._rights is None or self._rights.allow(command, words, [key])) and (
-                    admits_all or shortcuts.admit_plain(key, self.mode, is_set=is_set)
-                ):
-                    user = BLIND_WRITES if is_set else READS
-                    if pending and busy.get(key, user) != user:
-                        break
+                scope = dispatcher.scopes.of(key) if self.prefix or BRACE in key else b""
+                user = BLIND_WRITES if is_set else shortcuts.open_reads() if scope else READS
+                is_taken = len(pending) > 0 and busy.get(scope or key, user) != user
+                if is_taken and self._waits_in_scope(key, scope):
+                    break
+                is_allowed = not is_taken and (self._rights is None or self._rights.allow(command, words, [key]))
+                if is_allowed and (admits_all or shortcuts.admit_plain(key, self.mode, is_set=is_set)):
                     try:
                         if is_set:
                             sets += 1
                             reply = coordinator.writes.set_plain(self, key, words[2])
-                        elif coordinator.request_stats.long_bytes > long_bytes_max and schedule.must_wait_for_room(
-                            self, key
-                        ):
+                        elif stats.long_bytes > long_bytes_max and schedule.must_wait_for_room(self, key):
                             break
                         else:
                             gets += 1
                             reply = coordinator.reads.get_plain(self, key)
                     except ClientError as error:
                         reply = dispatcher.command_stats.failed(command, error)
+                    if scope and reply is None:
+                        self._note_plain(scope, user, is_set=is_set)
                     if counts_keys:
                         shortcuts.count_key(key, is_write=is_set)
-                    if reply is not None and not (self.mode.closes_on_timeout and self._close_for(reply) >= 0):
-                        if pending:
-                            pending.append([reply])
-                        else:
-                            out.append(reply)
+                    if reply is not None:
+                        self._add_plain_reply(reply)
                     position += 1
                     continue
             if may_skip and command is not None and self._take_shortcut(command, words, long_bytes_max=long_bytes_max):
@@ -247,10 +248,28 @@ class Session(ScheduledClient):
                 if not self._begin(command, words, long_bytes_max=long_bytes_max):
                     break
                 self.update_fast_path()
-            out, position = self.out, position + 1
+            position += 1
         if sets or gets or quick or self.scripts:
             self._end_run(command, sets, gets, quick)
         return position
+
+    def _waits_in_scope(self, key: bytes, scope: bytes) -> bool:
+        """Return whether a GET or SET waits for pending commands that go another way, or follows them to the leader."""
+        if scope and self.busy[scope] == self._dispatcher.executor.leader_of(key):
+            return False
+        self._hold_replies()
+        return True
+
+    def _note_plain(self, scope: bytes, user: str, *, is_set: bool) -> None:
+        """Note a pending GET or SET in its scope."""
+        if not is_set and scope in self.busy:
+            batch: ReadBatch = self.last
+            batch.is_ordered = self.has_ordered_gets = True
+        self.busy[scope] = user
+
+    def _add_plain_reply(self, reply: bytes) -> None:
+        self.silent = False  # The last command may have followed CLIENT REPLY SKIP.
+        self._add_reply(reply)
 
     def _may_join_scripts(self, command: Command | None) -> bool:
         """MONITOR shows each script before its calls, so scripts then run one by one."""
@@ -261,7 +280,7 @@ class Session(ScheduledClient):
         jobs, self.scripts = self.scripts, []
         for job in jobs:
             for key in job.keys:
-                self.busy[self._dispatcher.order_of(key) if is_linearizable(key) else key] = ONE_COMMAND
+                self.busy[self._dispatcher.order_of(key)] = ONE_COMMAND
             # One that declares no keys may use any.
             self._barrier = self._barrier or job.keys[0] == self.prefix
         self._dispatcher.send_scripts(jobs, self)
@@ -282,6 +301,9 @@ class Session(ScheduledClient):
             return False
         if command.quick is not None:
             return self._run_now(command, command.quick, words)
+        may_follow = self.is_pipelining and command in PLAIN
+        if may_follow and self._dispatcher.is_led_for_order(command, [stored(self.prefix, words[1])], self):
+            return command is not MGET and command.run is not None and self._run_now(command, command.run, words)
         if command is MGET:
             has_room = self._dispatcher.coordinator.request_stats.long_bytes <= long_bytes_max
             return has_room and self._get_many(words)
@@ -338,11 +360,11 @@ class Session(ScheduledClient):
         else:
             self.pending.append(reply_slot)
             self._barrier, self._transactions = True, pipeline
-        self._hold_queued_replies()
+        self._hold_replies()
         return True
 
-    def _hold_queued_replies(self) -> None:
-        """Let the replies to MULTI and to the queued commands wait for that to EXEC (rule 4)."""
+    def _hold_replies(self) -> None:
+        """Let finished replies wait for pending ones, such as that to EXEC (rule 4)."""
         if self.out and self.pending and self._is_batch:
             self._schedule.hold_replies(self)
 
@@ -377,7 +399,7 @@ class Session(ScheduledClient):
         user, shortcuts = BLIND_WRITES if command.is_write else READS, self._dispatcher.shortcuts
         if self.pending:
             for key in keys:
-                if self.busy.get(key, user) != user:
+                if self.busy.get(self._dispatcher.scopes.of(key) or key, user) != user:
                     return False
         if shortcuts.counts_keys:
             for key in keys:
@@ -393,6 +415,8 @@ class Session(ScheduledClient):
         user, busy = BLIND_WRITES if command.is_write else READS, self.busy
         for key in keys:
             busy[key] = user
+            if scope := self._dispatcher.scopes.of(key):
+                busy[scope] = user if command.is_write else ONE_COMMAND
 
     def _fail_plainly(self, command: Command, error: ClientError) -> None:
         command.statistics.calls += 1
@@ -417,8 +441,9 @@ class Session(ScheduledClient):
                 return False
             key = words[3]
         dispatcher, reply = self._dispatcher, None
-        user = self.busy.get(key) if self.busy else None
-        is_taken = user is not None and self._is_taken(key, dispatcher.executor.leader_of(key), is_write=is_write)
+        order = dispatcher.scopes.of(key) or key
+        user = self.busy.get(order) if self.busy else None
+        is_taken = user is not None and self._is_taken(order, dispatcher.executor.leader_of(key), is_write=is_write)
         if is_taken or not dispatcher.shortcuts.admit_quick(command, key, self.mode, is_restricted=rights is not None):
             return False
         dispatcher.note_quick(command, key)
@@ -431,7 +456,7 @@ class Session(ScheduledClient):
                     return False
                 job = dispatcher.lead(command, words, [key], self, quorum=None)
                 self.pending.append(job.waiting.reply_slot)
-                self.busy[key] = user or dispatcher.executor.leader_of(key)
+                self.busy[order] = user or dispatcher.executor.leader_of(key)
                 self._joinable = job if command.joins and self.reader is not None else None
         except ClientError as error:
             command.statistics.calls += 1
@@ -591,7 +616,7 @@ class Session(ScheduledClient):
             schedule.count_words(len(words))
         self._run_general(command, named, keys)
         if command.runs_queued:
-            self._hold_queued_replies()
+            self._hold_replies()
         if context.monitors and "skip_monitor" not in command.flags:
             show(context, self.subject, command, words)
         return True
@@ -660,7 +685,7 @@ class Session(ScheduledClient):
                 command, words, self
             )
             return not follows_scripts and "fast" not in command.flags
-        users = self._dispatcher.users_of(command, words, keys)
+        users = self._dispatcher.users_of(command, words, keys, self)
         return any(self._is_taken(key, user, is_write=command.is_write) for key, user in users.items())
 
     def _carry_out(self, command: Command, words: list[bytes], keys: list[bytes]) -> bool:
@@ -679,7 +704,7 @@ class Session(ScheduledClient):
                 # It is a script. `_send_scripts` notes its keys later, so that the next one can join it.
                 self.pending.append(result)
             else:
-                self._wait_for(command, result, dispatcher.users_of(command, words, keys))
+                self._wait_for(command, result, dispatcher.users_of(command, words, keys, self))
                 if command.has_slices and result[0] is None and self._may_need_slices(keys[0]):
                     self.hold_for_slices(keys[0], result)
             return False
@@ -697,7 +722,7 @@ class Session(ScheduledClient):
             return True
         if self.is_admitted or is_linearizable(key) or not self.pending or self.pending[-1] is not reply_slot:
             return False
-        self.busy[key] = ONE_COMMAND
+        self.busy[self._dispatcher.order_of(key)] = ONE_COMMAND
         self._removals[id(reply_slot)] = reply_slot
         return True
 
@@ -713,7 +738,9 @@ class Session(ScheduledClient):
         for key, user in users.items():
             # A write uses up what the client has read of siblings. The next one must not replace only that again.
             uses_context = command.is_write and key in self.subject.contexts
-            self.busy[key] = ONE_COMMAND if uses_context else self.busy.get(key, user)
+            self.busy[key] = ONE_COMMAND if uses_context or user == ONE_COMMAND else self.busy.get(key, user)
+            if uses_context:
+                self.busy[self._dispatcher.order_of(key)] = ONE_COMMAND
 
     def reply(self, reply: bytes) -> None:
         """Send a reply after those that are pending."""
@@ -801,6 +828,7 @@ class Session(ScheduledClient):
                 self.pipeline.clear()
             if self.busy:
                 self.busy.clear()
+                self.has_ordered_gets = False
                 self._removals.clear()
         if self.backlog:
             self._schedule.resumable[self] = None

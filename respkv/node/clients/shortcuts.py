@@ -99,6 +99,7 @@ class Shortcuts:
         self.closed: frozenset[int] = frozenset()
         """The databases that refuse writes in this turn, because their consistency changes."""
         self._is_paused = False
+        self._reads_sequence, self._reads_name = -1, ""
         self._old_leaders: frozenset[NodeId] = frozenset()
         """The leaders whose release would lose the event of an expired key that a blind write replaces."""
         self._table: RouteTable | None = None
@@ -116,6 +117,13 @@ class Shortcuts:
         self._are_open = not (
             is_overloaded or context.monitors or context.logs_all() or (self._is_paused and context.pause.is_for_all)
         )
+
+    def open_reads(self) -> str:
+        """Return a name for the GETs that have not been sent yet. Those of one scope are in the same batch."""
+        sequence = self._coordinator.turn.sequence
+        if sequence != self._reads_sequence:
+            self._reads_sequence, self._reads_name = sequence, f"reads after {sequence}"
+        return self._reads_name
 
     def count_key(self, key: bytes, *, is_write: bool) -> None:
         """Count a read or a blind write on the plain way, for eviction and for RESPKV HOT."""
