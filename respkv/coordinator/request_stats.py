@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import NOBODY, ReplyQueue, ReplySlot, WriteBatch
+from respkv.databases import scope_of
 from respkv.errors import WrongTypeError
 from respkv.ids import NodeId
 from respkv.metrics import KeyStatistics, LatencyHistogram
@@ -87,7 +87,7 @@ class RequestStats:
         self,
         turn: Turn,
         *,
-        lead: Callable[[list[bytes], Quorums | None, Callable[[bytes], None], int], None],
+        lead: Callable[..., None],
         on_ended: Callable[[Ended], None],
         on_refused_get: Callable[[bytes], None],
         check_string_fits: Callable[[bytes], None],
@@ -130,7 +130,7 @@ class RequestStats:
             reply_slot[0] = conn.nil if reply == NULL_2 else reply
             conn.drain()
 
-        self.lead([b"GET", key], None, on_reply, 2)
+        self.lead([b"GET", key], None, on_reply, 2, follows=conn.has_ordered_gets and bool(scope_of(key)))
 
     def reply(self, record: bytes, conn: ReplyQueue) -> bytes:
         """Return the reply to a plain GET, and count a hit or a miss."""

@@ -275,6 +275,7 @@ class Forwarding:
         *,
         client: Client | None = None,
         on_effect: Callable[[], None] | None = None,
+        follows: bool = False,
     ) -> None:
         """Run a command for an operation (see `transport.steps.Lead`), perhaps on behalf of a client.
 
@@ -285,7 +286,7 @@ class Forwarding:
         job = _StepJob(
             command, words, command.keys.of(words), resp=resp, quorum=quorum, client=client, now=self._turn.now
         )
-        job.on_reply, job.on_effect = on_reply, on_effect
+        job.on_reply, job.on_effect, job.follows = on_reply, on_effect, follows
         self.run(job)
 
     # --- leaders that do not answer

@@ -99,7 +99,7 @@ def test_leader_of_a_counter_is_asked_once_if_a_replica_is_behind() -> None:
     _, counter = keyspace.take()
     lab = Lab(sloppy="no")
     asked: list[list[bytes]] = []
-    lab.coordinator.request_stats.lead = lambda words, quorum, on_reply, resp: asked.append(words)
+    lab.coordinator.request_stats.lead = lambda words, quorum, on_reply, resp, follows: asked.append(words)
     lab.run("c1 get k2")
     lab.coordinator.reads.on_records(node_id("c"), 1, msgspec.msgpack.encode([counter]))
     lab.coordinator.reads.on_records(node_id("d"), 1, msgspec.msgpack.encode([b""]))

@@ -15,8 +15,10 @@ SET_UNDECLARED = "EVAL return(redis.call('SET',ARGV[1],1)) 1 {t}other {t}data"
 class Lab:
     """Three nodes: the leader of the keys with the tag `{t}`, and two others."""
 
-    def __init__(self, database: int = 1, **directives: str) -> None:
-        self.scene = scene = Scene(nodes=3, directives={"request-timeout": "3000", **directives})
+    def __init__(self, database: int = 1, *, read_s: float = 0.002, **directives: str) -> None:
+        self.scene = scene = Scene(
+            nodes=3, read_s=(read_s, read_s), directives={"request-timeout": "3000", **directives}
+        )
         self.database, self.prefix = database, prefix_for(database, is_spread=True)
         self.leader, self.near, self.far = (each.index for each in scene.world.primaries(self.prefix + b"{t}"))
 
@@ -120,3 +122,30 @@ def test_a_mix_of_get_and_set_needs_no_leader() -> None:
     replies = lab.ask(lab.near, "SET a 1", "GET b", "GET a", "SET b 2", "SET c 3", "GET b")
     assert replies == [b"OK", None, b"1", b"OK", b"OK", b"2"]
     assert lab.scene.world.schedule.now - began < 0.3
+
+
+@pytest.mark.slow
+def test_a_get_does_not_overtake_one_that_the_leader_holds() -> None:
+    lab = Lab()
+    lab.ask(lab.far, "INCR {t}flag")
+    lab.scene.node(lab.leader).executor.reservations.reserve(lab.prefix + b"{t}flag", b"token", seconds=PAUSE_S)
+    reader = lab.begin(lab.near, "GET {t}flag", "GET {t}data")
+    lab.scene.run(0.02)
+    lab.ask(lab.far, "SET {t}data 1")
+    assert lab.end(reader) == [b"1", b"1"]
+
+
+@pytest.mark.slow_cases
+@pytest.mark.parametrize("is_split", [False, True])
+def test_a_set_does_not_overtake_one_that_waits_for_the_disk(*, is_split: bool) -> None:
+    lab = Lab(read_s=PAUSE_S, maxmemory="100mb")
+    lab.ask(lab.far, "SET ready 0")
+    lab.scene.run(0.02)
+    lab.scene.node(lab.near).store.residency.note_unloaded()
+    writer = lab.begin(lab.near, "SET data 1", *([] if is_split else ["SET ready 1"]))
+    if is_split:
+        lab.scene.run(0.01)
+        writer.send([[b"SET", b"ready", b"1"]])
+    lab.scene.run(0.02)
+    assert lab.ask(lab.far, "GET ready", "GET data") != [b"1", None]
+    assert lab.end(writer) == [b"OK", b"OK"]

@@ -239,6 +239,17 @@ class Dispatcher:
             return True
         return not (command.is_write or coordinator.table.routes[partition].instant_read)
 
+    def is_led_while_loading(self, key: bytes) -> bool:
+        """Return whether a pipelined SET goes to the leader, because later ones would have to wait for its load."""
+        if self.coordinator.load_queue.is_unneeded() or not self.scopes.of(key):
+            return False
+        return not (self._are_loaded([key]) or self.executor.leader_of(key) in self.coordinator.table.suspects)
+
+    def _are_loaded(self, keys: list[bytes]) -> bool:
+        """Return whether a blind write is sent at once, so that no later one can overtake it."""
+        coordinator = self.coordinator
+        return coordinator.load_queue.is_unneeded() or all(coordinator.is_ready(key) for key in keys)
+
     def _needs_leader(self, command: Command, words: list[bytes], keys: list[bytes]) -> bool:
         """Return whether a blind write has to run on the leader, for the events or the siblings of its keys."""
         policy, notifications = self.coordinator.local_actor.policy, self.context.notifications
@@ -267,6 +278,8 @@ class Dispatcher:
             way = BLIND_WRITES if command.is_blind(words) else ONE_COMMAND
             # WATCH has no `run`. A read that overtook it could miss a write which EXEC would not notice.
             users = dict.fromkeys(keys, way if command.is_write or command.run is None else READS)
+            if way == BLIND_WRITES and any(map(self.scopes.of, keys)) and not self._are_loaded(keys):
+                way = ONE_COMMAND
         for key in keys:
             if scope := self.scopes.of(key):
                 users[scope] = way

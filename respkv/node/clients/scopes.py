@@ -4,9 +4,11 @@ A *scope* is a single-leader database, or a hash tag of database 0. Commands on 
 each key. Linearizable databases have their own, stricter rule (`Dispatcher.users_of`).
 
 Rule 1: Commands of one scope overlap only if they go the same way: to the leader, as blind writes, or as plain GETs in
-one batch. Otherwise the later one waits. Everything but a script waits for a script.
+one batch. Otherwise the later one waits. Everything but a script waits for a script, and everything waits for a blind
+write whose key this node has to load from disk.
 Rule 2: A command that needs no leader goes there if earlier commands of its scope are pending there, so that it need
-not wait. So does a pipelined read other than GET. A mix of only GETs and SETs never needs a leader.
+not wait. So does a pipelined read other than GET, and a pipelined GET or SET whose key has to be loaded. Otherwise a
+mix of only GETs and SETs never needs a leader.
 Rule 3: A run of GETs counts only while the replicas agree (`Reads._keep_order`).
 Rule 4: A leader that holds a command holds those that follow it in its pipeline too (`leader.blocked`).
 """

@@ -301,8 +301,7 @@ class Session(ScheduledClient):
             return False
         if command.quick is not None:
             return self._run_now(command, command.quick, words)
-        may_follow = self.is_pipelining and command in PLAIN
-        if may_follow and self._dispatcher.is_led_for_order(command, [stored(self.prefix, words[1])], self):
+        if self.is_pipelining and command in PLAIN and self._goes_to_leader(command, stored(self.prefix, words[1])):
             return command is not MGET and command.run is not None and self._run_now(command, command.run, words)
         if command is MGET:
             has_room = self._dispatcher.coordinator.request_stats.long_bytes <= long_bytes_max
@@ -318,6 +317,13 @@ class Session(ScheduledClient):
             at_ms = usual_moment(words[2], SECONDS if command is SETEX else MILLISECONDS, now_ms=now_ms)
             return at_ms > 0 and self._set_expiring(command, words, value=words[3], at_ms=at_ms)
         return False
+
+    def _goes_to_leader(self, command: Command, key: bytes) -> bool:
+        """Return whether a pipelined GET, MGET or SET leaves the plain way (see `scopes`)."""
+        dispatcher = self._dispatcher
+        return dispatcher.is_led_for_order(command, [key], self) or (
+            command.is_write and dispatcher.is_led_while_loading(key)
+        )
 
     def _take_shortcut_in_transaction(self, command: Command, words: list[bytes]) -> bool:
         """Run MULTI or EXEC, or queue a command. Returns False if it needs the general path, or is none of these."""
