@@ -9,6 +9,7 @@ python tools/simulate.py --seeds 1:200 --mixed            # seeds that draw all 
 python tools/simulate.py --seeds 1:200 --mixed --paged    # seeds of any kind, with mostly large collections
 python tools/simulate.py --seeds 1:200 --operator         # seeds in which an operator changes files and nodes
 python tools/simulate.py --seeds 1:200 --gray             # seeds with one gray failure, and checks while it lasts
+python tools/simulate.py --seeds 1:200 --pipelines        # short seeds that check the order of pipelines
 python tools/simulate.py --coverage                       # check that all features, faults and their pairs happen
 python tools/simulate.py --planted                        # check that planted bugs are found
 python tools/simulate.py --planted --regions              # show how soon seeds find those that concern regions
@@ -43,6 +44,7 @@ from respkv.simulation.linearizable_scenario import draw_linearizable
 from respkv.simulation.mixed_scenario import draw_mixed
 from respkv.simulation.operator_scenario import draw_operator
 from respkv.simulation.paging_scenario import mostly_collections
+from respkv.simulation.pipelines import draw_pipelines
 from respkv.simulation.region_scenario import draw_regions
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.seeds import RARE, draw
@@ -90,6 +92,8 @@ def play_seed(seed: int, options: argparse.Namespace, *, keep_trace: bool = Fals
         scenario = draw_regions(seed)
     elif options.gray:
         scenario = draw_gray(seed, nodes=options.nodes, fault=options.forced[-1] if options.forced else "")
+    elif options.pipelines:
+        scenario = draw_pipelines(seed, nodes=options.nodes)
     elif options.operator:
         scenario = draw_operator(seed)
     elif options.mixed:
@@ -263,6 +267,7 @@ def build_parser() -> argparse.ArgumentParser:
     kinds.add_argument("--regions", action="store_true", help="play short seeds with two or three regions")
     kinds.add_argument("--mixed", action="store_true", help="play seeds that draw each feature independently")
     kinds.add_argument("--gray", action="store_true", help="play short seeds with one gray failure of one node")
+    kinds.add_argument("--pipelines", action="store_true", help="play short seeds that check the order of pipelines")
     kinds.add_argument("--operator", action="store_true", help="play an operator's right and wrong actions on files")
     parser.add_argument(
         "--with",
@@ -298,6 +303,8 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         parser.error("--nodes cannot be used with --regions or --mixed: the seed decides the size of each region")
     if options.operator and (options.nodes or options.forced or options.paged):
         parser.error("--nodes, --with and --paged cannot be used with --operator: these seeds have no load")
+    if options.pipelines and (options.forced or options.paged):
+        parser.error("--with and --paged cannot be used with --pipelines")
     if options.forced and options.regions:
         parser.error("--with cannot be used with --regions")
     if options.gray and (options.paged or (options.nodes or 3) < 3):

@@ -22,6 +22,7 @@ A seed decides everything, so each failure can be repeated.
 `field_deadlines`  checks of the times at which the fields of hashes expire
 `caches`      checks of a database that evicts keys
 `groups`      checks of consumer groups
+`pipelines`   seeds with `--pipelines`: their clients, and the checks of program order
 `verdict`     one run of a seed, from the start of the cluster to the checks
 
 Regions:

@@ -198,6 +198,8 @@ class Scenario:
     """The one fault of a seed with `--gray`, which has its own load (see `gray_run`)."""
     has_earlier_release: bool = False
     """Whether one healthy node of such a seed acts like an earlier release."""
+    has_pipelines: bool = False
+    """Whether the load is that of a seed with `--pipelines` (see `pipelines`)."""
     actions: tuple[tuple[str, int], ...] = ()
     """What an operator does in place of a load, each with the seed of its details (see `operator_run`)."""
 
@@ -437,6 +439,7 @@ class Scenario:
                 "fields",
                 "groups",
                 "has_earlier_release",
+                "has_pipelines",
                 "moves",
                 "operates",
                 "paging",

@@ -23,6 +23,7 @@ from respkv.simulation.forgetting import Forgetting
 from respkv.simulation.gray_run import GrayRun
 from respkv.simulation.linearizable_load import LinearizableLoad
 from respkv.simulation.operator_run import OperatorRun
+from respkv.simulation.pipelines import play_pipelines
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.sections_at_rest import check_sections
 from respkv.simulation.short_run import ShortRun
@@ -102,6 +103,8 @@ def _judge(scenario: Scenario, *, keep_trace: bool) -> Verdict:
     try:
         if scenario.actions:
             found = list(OperatorRun(world).play())
+        elif scenario.has_pipelines:
+            found = list(play_pipelines(world))
         elif scenario.gray:
             found = list(GrayRun(world).play())
         elif scenario.regions or scenario.features:

@@ -44,6 +44,7 @@ from tests.linearizable import test_shard_rules as shard_rules
 from tests.linearizable import test_shard_switches as shard_switches
 from tests.node import test_caches_with_faults as test_caches
 from tests.node import test_joining, test_rings, test_shortcuts, test_sweeps, test_unloaded_keys
+from tests.node import test_pipeline_order as pipelined
 from tests.node import test_table_survey as survey
 from tests.regions import test_far_comparisons, test_far_reaping, test_old_hints, test_regions, test_relay
 from tests.regions import test_regional_expiry as far_expiry
@@ -79,6 +80,7 @@ from tests.simulation.bugs import (
     gray,
     handovers,
     moments,
+    order,
     quorums,
     relays,
     repair,
@@ -115,6 +117,7 @@ FILES = (
     gray,
     handovers,
     moments,
+    order,
     quorums,
     relays,
     repair,
@@ -488,6 +491,16 @@ SCENES: dict[str, Callable[[], None]] = {
     "one file is never enough": partial(operator.test_story, "one edited file is enough by default"),
     "password goes with its line": partial(operator.test_story, "empty files, with the majority"),
     "revoked password returns from a file": partial(operator.test_story, "a file with a revoked password is loaded"),
+    "order kept only for each key": partial(
+        pipelined.test_a_set_does_not_overtake_a_write_on_the_leader, 1, "INCR {t}data"
+    ),
+    "SET overtakes a load": partial(pipelined.test_a_set_does_not_overtake_one_that_waits_for_the_disk, is_split=True),
+    "mix of GET and SET needs the leader": pipelined.test_a_mix_of_get_and_set_needs_no_leader,
+    "GETs of different moments": partial(
+        pipelined.test_a_reader_that_sees_a_flag_finds_the_data, "GET {t}flag", "INCR {t}flag"
+    ),
+    "held command overtaken": partial(pipelined.test_only_the_commands_behind_a_held_one_wait_with_it, "near"),
+    "read overtakes WATCH": partial(pipelined.test_a_read_waits_for_the_watch_of_its_key, ()),
 }
 """Bugs that need a rare order of events, each with a test that plays this order step by step. Random seeds find the
 others."""

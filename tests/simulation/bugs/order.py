@@ -1,0 +1,60 @@
+"""Planted bugs in the order of a pipeline: one or more for each rule of `respkv.node.clients.scopes`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from respkv.coordinator.batches import READS
+from respkv.coordinator.reads import Reads
+from respkv.engine.spec import Command
+from respkv.leader import blocked
+from respkv.node.clients.dispatch import Dispatcher
+from respkv.node.clients.scopes import Scopes
+from respkv.node.clients.shortcuts import Shortcuts
+from tests.simulation.bug import Patch, bug
+
+
+@bug("order kept only for each key")
+def order_kept_only_for_each_key() -> list[Patch]:
+    """Rule 1: a plain SET overtakes an earlier command on another key that is on its way to the leader."""
+    return [(Scopes, "of", lambda self, key: b"")]
+
+
+@bug("SET overtakes a load")
+def set_overtakes_a_load() -> list[Patch]:
+    """Rule 1: a SET that waits for the disk counts as sent."""
+    return [(Dispatcher, "_are_loaded", lambda self, keys: True)]
+
+
+@bug("mix of GET and SET needs the leader")
+def mix_of_get_and_set_needs_the_leader() -> list[Patch]:
+    """Rule 2: every pipelined GET and SET goes to the leader."""
+    return [
+        (Shortcuts, "admit_all", lambda self, mode: False),
+        (Shortcuts, "admit_plain", lambda self, key, mode, is_set: False),
+        (Dispatcher, "is_led_for_order", lambda self, command, keys, session: session.is_pipelining),
+    ]
+
+
+@bug("GETs of different moments")
+def gets_of_different_moments() -> list[Patch]:
+    """Rule 3: the leader answers the GET of a counter, but a later GET keeps the older answer of the replicas."""
+    return [(Reads, "_keep_order", lambda self, batch: None)]
+
+
+@bug("held command overtaken")
+def held_command_overtaken() -> list[Patch]:
+    """Rule 4: the leader holds only the commands that share a key with a held one."""
+    return [(blocked, "scope_of", lambda key: key)]
+
+
+@bug("read overtakes WATCH")
+def read_overtakes_watch() -> list[Patch]:
+    """WATCH counts as a read, so later reads of its key do not wait for it."""
+    users_of = Dispatcher.users_of
+
+    def as_read(self: Dispatcher, command: Command, *others: Any) -> dict[bytes, str]:
+        users = users_of(self, command, *others)
+        return dict.fromkeys(users, READS) if command.shown_name == "watch" else users
+
+    return [(Dispatcher, "users_of", as_read)]
