@@ -113,7 +113,6 @@ class RequestStats:
     def answer(self, key: bytes, record: bytes, reply_slot: ReplySlot, conn: ReplyQueue) -> None:
         """Answer a plain GET. Only the leader of a key knows the value of a string that is a collection."""
         if is_collection_of(record, STRING) and is_visible(record, self._turn.wall_ms):
-            self.statistics.keys.hits_total += 1
             self.ask_leader(key, record, reply_slot, conn)
         else:
             reply_slot[0] = self.reply(record, conn)
@@ -123,7 +122,7 @@ class RequestStats:
         asked_at = self._turn.now
 
         def on_reply(reply: bytes) -> None:
-            if reply.startswith(b"-") and not is_collection_of(record, STRING):
+            if reply.startswith(b"-") and not is_collection(record):
                 reply = self.reply(record, conn)
             elif reply.startswith(b"-"):
                 self.report_reads(asked_at, [(key, reply_slot, conn)], reply)

@@ -263,6 +263,9 @@ class CommandRunner:
             if job.sought:
                 self._host.scripts.texts.sought = NO_ITEMS
         keyspace.end()
+        if job.counts_hits:
+            for key in job.keys:
+                keyspace.count_read(is_hit=keyspace.exists(key))
         job.has_replaced = keyspace.has_replaced
         if keyspace.events:
             job.events = keyspace.take_events()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import lead_or_raise
 from respkv.engine.plans.scratch import read_records
@@ -48,15 +50,17 @@ def reply_from(request: Request, command: Command, found: dict[bytes, bytes]) ->
     """Run a command on the records that were read of its keys."""
     keys, records = command.keys.of(request.words), found.copy()
     statistics, now_ms = request.context.statistics, request.now_ms
-    hits = sum([is_visible(record, now_ms) for record in map(found.__getitem__, keys)])
-    statistics.keyspace_hits += hits
-    statistics.keyspace_misses += len(keys) - hits
     # Only the leader of a key knows the value of a counter, a bitmap or a HyperLogLog.
     merging = (
         [key for key, record in records.items() if is_collection_of(record, STRING)]
         if command.group == "string"
         else []
     )
+    # The leader counts each of these once.
+    counted = list((Counter(keys) - Counter(merging)).elements()) if merging else keys
+    hits = sum([is_visible(record, now_ms) for record in map(found.__getitem__, counted)])
+    statistics.keyspace_hits += hits
+    statistics.keyspace_misses += len(counted) - hits
     if merging and len(keys) == 1:
         # STRLEN and GETRANGE must not fetch all of a long bitmap.
         (reply,) = yield from lead_or_raise([request.words], request.resp)
