@@ -262,6 +262,11 @@ class CommandRunner:
                 self._host.scripts.may_block = self._host.scripts.has_restarted = False
             if job.sought:
                 self._host.scripts.texts.sought = NO_ITEMS
+        self._end(job)
+
+    def _end(self, job: Job) -> None:
+        """Count a command that has run, and collect what it has left in the keyspace."""
+        keyspace = self._keyspace
         keyspace.end()
         if job.counts_hits:
             for key in job.keys:
