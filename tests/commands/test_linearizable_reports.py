@@ -93,7 +93,13 @@ def test_a_leader_that_is_cut_off_from_the_other_replicas_is_not_named():
 @pytest.mark.slow
 def test_info_counts_what_a_leader_does():
     scene, (leader, second, third) = scene_of(3)
-    assert counters_of(scene, second) == {"led": "", "takeovers": "0", "proposals": "0", "failed_rounds": "0"}
+    assert counters_of(scene, second) == {
+        "databases": "2",
+        "led": "",
+        "takeovers": "0",
+        "proposals": "0",
+        "failed_rounds": "0",
+    }
     before = counters_of(scene, leader)
     assert (before["led"], before["takeovers"]) == ("2", "1")
     scene.ask(leader, "SELECT 2", "SET a 1")

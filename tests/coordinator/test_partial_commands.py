@@ -119,13 +119,17 @@ def test_config_set_that_has_changed_a_consistency(monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_blocked_move_whose_leader_falls_silent():
-    """The leader moved the element, and the client's node, which was cut off by then, said that nothing was done."""
-    scene = Scene(nodes=3, directives={"read-quorum": "quorum", "write-quorum": "quorum", "sloppy-quorum": "no"})
+@pytest.mark.parametrize("newest_format", [9, 8])
+def test_a_blocked_move_whose_leader_falls_silent(newest_format):
+    """A leader of 0.8.0 moves the element at once, so the client's node must not say that nothing was done."""
+    directives = {"read-quorum": "quorum", "write-quorum": "quorum", "sloppy-quorum": "no"}
+    scene = Scene(nodes=3, directives=directives, first_format=newest_format, newest_format=newest_format)
+    is_moved = newest_format == 8
     key = scene.key_of(primary=0)
     waiting = scene.send(2, f"BLMOVE {key} {{{key}}}taken LEFT RIGHT 0")
     scene.run(0.2)
     scene.cut((0, 2), (2, 0), (1, 2), (2, 1))
-    assert scene.ask(0, f"RPUSH {key} job", f"LLEN {{{key}}}taken") == [1, 1]
+    assert scene.ask(0, f"RPUSH {key} job", f"LLEN {{{key}}}taken") == [1, is_moved]
     scene.wait_until(lambda: not waiting.waiting)
-    assert str(waiting.replies[0]).startswith(IN_PART + "NOQUORUM")
+    assert str(waiting.replies[0]).startswith(IN_PART * is_moved + "NOQUORUM")
+    assert scene.ask(0, f"LLEN {key}") == [1 - is_moved]

@@ -48,7 +48,7 @@ def test_the_extreme_of_both_sides_stays_also_after_a_restart(
 @pytest.mark.slow_cases
 @pytest.mark.parametrize("line", ["ZADD z GT CH 20 m", "HEXPIRE h 1000 LT FIELDS 1 f"])
 def test_only_a_bound_that_is_written_where_leaders_can_differ_begins_the_switch(line: str) -> None:
-    scene = Scene(first_format=6, directives={"db1-consistency": "linearizable"})
+    scene = Scene(first_format=6, newest_format=8, directives={"db1-consistency": "linearizable"})
     setup = ("ZADD z 10 m", "HSET h f v")
     scene.ask(1, "SELECT 1", *setup, line)
     scene.ask(0, *setup, "ZADD z GT 5 m", "HEXPIRE h 1000 GT FIELDS 1 f")

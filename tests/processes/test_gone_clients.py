@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import signal
 import socket
+from functools import partial
 
 import pytest
 
@@ -41,14 +42,19 @@ def half_closed(node, database, command):
 
 @pytest.mark.parametrize("database", DATABASES)
 def test_a_half_closed_client_gets_what_is_popped_for_it(nodes, database):
-    for node in nodes.nodes:
+    def pops_at_once(node):
         assert half_closed(node, database, "RPUSH k a b") == b":2\r\n"
         assert half_closed(node, database, "LPOP k") == b"$1\r\na\r\n"
         # The wait may end before it has looked at the list, but then it leaves the element.
         outcome = half_closed(node, database, "BLPOP k 0"), ask(node, database, "LPOP", "k")
         assert outcome in {(packed("k", "b"), None), (NIL, b"b")}
-        assert database == EVENTUAL or outcome[0] != NIL
         assert half_closed(node, database, "BLPOP k 0") == NIL
+        return outcome[0] != NIL
+
+    for node in nodes.nodes:
+        if not pops_at_once(node) and database == LINEARIZABLE:
+            # A new leader collects waits for a moment before it serves them.
+            wait_until("the element is popped", partial(pops_at_once, node))
 
 
 def test_nothing_is_popped_for_workers_that_hang_up_while_their_node_is_paused(nodes):
@@ -66,7 +72,8 @@ def test_nothing_is_popped_for_workers_that_hang_up_while_their_node_is_paused(n
             assert ask(healthy, database, "RPUSH", "jobs", "a", "b") == 2
         for worker in unread:
             worker.send(packed("BRPOP", "jobs", 0))
-    nodes.wait_seen_down(paused)
+    # A suspicion comes too early: a node must be silent for a while before it counts as paused.
+    wait_until("it is down", lambda: "down" in {each["state"] for each in healthy.status()["nodes"]})
     paused.signal(signal.SIGCONT)
     wait_until("it has closed their connections", lambda: b"name=worker" not in paused.ask("CLIENT", "LIST"))
     nodes.wait_ready()

@@ -156,7 +156,7 @@ def test_on_a_terminal(node: NodeProcess) -> None:
             lines = {
                 "SET typed 1": "OK",
                 "GET typed": '"1"',
-                "help getex": "Returns the string value of a key after setting its expiration time.",
+                "help getex": "Reads a string. An option gives it a new deadline",
                 "DEL typed": "(integer) 1",
             }
             for line, expected in lines.items():
