@@ -188,6 +188,9 @@ def test_a_signal_ends_the_first_process_of_a_container_before_it_serves(sent: i
             parent.stdin.write(b"#\n" * 200_000)
             parent.stdin.flush()
             os.kill(child_of(parent.pid), sent)
+            if sent == signal.SIGTERM:
+                # If it arrives between two reads, Python runs the handler only after the last one.
+                parent.stdin.close()
             assert parent.wait(PATIENCE_S) == code
         finally:
             parent.kill()
