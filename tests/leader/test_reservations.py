@@ -107,6 +107,7 @@ def count_lines(action: Callable[[], object]) -> int:
     return count
 
 
+@pytest.mark.sources
 def test_other_commands_do_not_visit_the_reservations_of_a_long_script() -> None:
     scene = Scene(nodes=3)
     key, reservations = scene.key_of(primary=0), scene.node(0).executor.reservations
