@@ -125,6 +125,11 @@ class _Series:
         floor = next(iter(self.open))
         return Ticket(self._origin, self.number, floor, [number for number in received if number > floor])
 
+    def take_open(self) -> list[_Attempt]:
+        """Remove and return the open commands, in order."""
+        attempts, self.open, self._last_of = list(self.open.values()), {}, {}
+        return attempts
+
     def remove(self, attempt: _Attempt) -> None:
         del self.open[attempt.number]
         if attempt.numbered is not None and attempt.numbered.number:
@@ -288,7 +293,7 @@ class Retries:
         if ledger is not None and ledger.series != series.number:
             # An earlier process of this node had a faster clock. So the group has run no command of this series.
             self._last_series, ledger = max(self._last_series, ledger.series), Ledger(series.number)
-        attempts, held, series.open = list(series.open.values()), series.held or [], {}
+        attempts, held = series.take_open(), series.held or []
         for attempt in attempts:
             attempt.job.held_since = attempt.job.held_since or since
             if ledger is not None and attempt.number in ledger.replies:

@@ -34,7 +34,7 @@ def test_a_later_proposal_of_a_deposed_leader_loses() -> None:
 
 
 @pytest.mark.slow_cases
-@pytest.mark.parametrize(("line", "reply"), [("SET lock a NX", "TIMEOUT"), ("GET lock", b"b")])
+@pytest.mark.parametrize(("line", "reply"), [("SET lock a NX", None), ("GET lock", b"b")])
 def test_a_replica_refuses_a_deposed_leader(line: str, reply: object) -> None:
     scene = BallotScene()
     a, _, c = scene.replicas
@@ -272,8 +272,10 @@ def test_a_script_sees_no_key_that_a_majority_was_not_asked_about() -> None:
 # --- The order of one connection.
 
 
-def test_a_read_that_is_tried_again_does_not_see_a_later_write_of_its_connection() -> None:
-    scene = BallotScene()
+@pytest.mark.slow_cases
+@pytest.mark.parametrize("newest_format", [8, 9])
+def test_a_read_that_is_tried_again_does_not_see_a_later_write_of_its_connection(newest_format: int) -> None:
+    scene = BallotScene(first_format=newest_format, newest_format=newest_format)
     a, _, _ = scene.replicas
     assert scene.call(a, "SET k old") == OK
     scene.rest()
@@ -281,7 +283,7 @@ def test_a_read_that_is_tried_again_does_not_see_a_later_write_of_its_connection
     pipeline = scene.begin(a, "GET k", "SET k new")
     scene.run(0.5)
     lost.remove()
-    assert scene.end(pipeline) == ["NOQUORUM", "TIMEOUT"]
+    assert scene.end(pipeline) == ([b"old", OK] if newest_format == 9 else ["NOQUORUM", "TIMEOUT"])
 
 
 def test_a_command_does_not_overtake_one_that_waits_at_the_former_leader() -> None:

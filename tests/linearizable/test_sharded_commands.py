@@ -305,10 +305,9 @@ def test_waits_go_on_when_the_leader_of_one_shard_dies():
     world.run(0.5)
     world.crash(dead)
     world.run(5)
-    for client, key, has_lost in zip(clients, keys, has_lost_leader, strict=True):
+    for client, key in zip(clients, keys, strict=True):
         assert world.connect((dead + 2) % 3)("RPUSH", key, "x") == 1
-        # The dead leader may have taken an element, so its client is told.
-        assert code_of(client.receive()) == ("TIMEOUT" if has_lost else [key, b"x"])
+        assert client.receive() == [key, b"x"]
 
 
 def silence_one_shard(world):

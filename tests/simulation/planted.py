@@ -274,7 +274,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "write decided key by key": leaders.test_a_write_of_several_keys_takes_effect_whole,
     "write stored before it is decided": leaders.test_a_later_proposal_of_a_deposed_leader_loses,
     "last write not carried": leaders.test_a_write_survives_the_proposal_that_replaces_it,
-    "low ballot granted": partial(leaders.test_a_replica_refuses_a_deposed_leader, "SET lock a NX", "TIMEOUT"),
+    "low ballot granted": partial(leaders.test_a_replica_refuses_a_deposed_leader, "SET lock a NX", None),
     "granted before the sync": leaders.test_an_acknowledged_write_survives_a_power_cut_of_a_slow_disk,
     "highest proposal not repeated": leaders.test_a_write_that_only_its_proposer_holds_is_decided_before_it_is_read,
     "half of the proposal repeated": leaders.test_a_decided_write_that_few_stores_have_survives_two_takeovers,
