@@ -6,7 +6,8 @@ when the leader has caught up.
 
 Rule 1: The partition runs nothing else until the deputy has replied. Then the next batch asks the replicas again.
 Rule 2: Nothing waits at the deputy, because later commands may run here. A wait that finds nothing there waits here,
-and a command that reserves a key waits until this node has caught up.
+and a command that reserves a key waits until this node has caught up. Only offers and their takes go to the deputy,
+because they are right without their reservation.
 Rule 3: Commands wait for a replica that is behind only if there is no read quorum without it.
 Rule 4: A replica that is far behind can also be ahead: by a write that it had sent to no other before a crash, or by
 the removals of its own sync. Finding these takes as long as comparing all. So if there is a read quorum without this
@@ -30,7 +31,7 @@ from respkv.errors import Outcome, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.leader.batching import CommandBatch
 from respkv.leader.executor import Executor
-from respkv.leader.internal_names import INSIDE, ISOLATE, MOVE, RELEASE, RESERVE, WAIT
+from respkv.leader.internal_names import INSIDE, ISOLATE, MOVE, RELEASE, RESERVE, TAKE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job
 from respkv.leader.waits import decode_wait
 from respkv.repair.anti_entropy.collection_sync import CollectionSyncs
@@ -226,6 +227,9 @@ class CatchingUp:
 
 
 def _reserves(job: Job) -> bool:
-    """Return whether a command makes, uses or ends a reservation."""
-    commands = decode_wait(job.words[1]).commands.values() if job.words[0] == WAIT else [job.words]
-    return any(not _RESERVING.isdisjoint(words[:1]) for words in commands)
+    """Return whether a command makes, uses or ends a reservation that it cannot do without."""
+    words = job.words
+    if words[0] == WAIT:
+        return any(inner[:1] == [MOVE] for inner in decode_wait(words[1]).commands.values())
+    is_take_of_offer = words[0] == RELEASE and len(words) > 3 and words[3] != TAKE
+    return words[0] in _RESERVING and not is_take_of_offer

@@ -39,7 +39,7 @@ from respkv.errors import ClientError, NoQuorumError, Outcome, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.leader.blocked import WAIT_MAX_S
 from respkv.leader.executor import Executor
-from respkv.leader.internal_names import FETCH, RELEASE, WAIT
+from respkv.leader.internal_names import FETCH, RELEASE, RESERVE, WAIT
 from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job, Sender, extra_time_s
 from respkv.leader.waits import decode_wait
 from respkv.resp.replies import are_replies
@@ -485,7 +485,13 @@ class _DeputyJob(Job):
     def __init__(self, job: Job) -> None:
         words = job.words
         if words[0] == WAIT:
-            words = msgspec.structs.replace(decode_wait(words[1]), milliseconds=0, is_renewed=False).words()
+            wait = decode_wait(words[1])
+            # The take of an offer may run on the leader again, so the deputy must not keep the key reserved.
+            commands = {
+                key: [*inner[:3], b"0", *inner[4:]] if inner[:1] == [RESERVE] else inner
+                for key, inner in wait.commands.items()
+            }
+            words = msgspec.structs.replace(wait, commands=commands, milliseconds=0, is_renewed=False).words()
         super().__init__(
             job.run, words, job.keys, is_write=job.is_write, is_blind=job.is_blind, resp=job.resp, quorum=job.quorum
         )

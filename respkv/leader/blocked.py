@@ -444,6 +444,8 @@ class BlockedCommands:
                 self._reservations.follow(has_waits=True)
                 job.reply = NULL_2
                 self.after(job)
+            elif job.words[0] == RELEASE and self._release_token(job.words[2]):
+                self.end_run()
         ended = [job for job in jobs if job.reply]
         writes = [
             job for job in ended if job.is_write and job.reply != AGAIN and job.words[0].upper() not in self._taking
