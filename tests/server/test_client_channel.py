@@ -13,7 +13,7 @@ from respkv.config.settings import Settings
 from respkv.engine.pause import ClientPause
 from respkv.node import turns
 from respkv.node.clients.session import IN_FLIGHT_MAX
-from respkv.server.clients import CLIENT_READ_BYTES, UNREAD_BYTES_MAX, ClientChannel, Clients
+from respkv.server.clients import CLIENT_READ_BYTES, HANG_UP, UNREAD_BYTES_MAX, ClientChannel, Clients
 from respkv.server.sockets import READ, WRITE, Sockets
 
 
@@ -49,7 +49,7 @@ def test_a_stranger_is_closed_with_its_last_reply_on_the_way() -> None:
     """What it leaves unread became too much while the kernel's buffer was full."""
     with connected(authenticated=True, pair=tcp_pair) as (channel, clients, _):
         channel.send([bytes(1 << 17)])
-        assert channel.interest == READ | WRITE
+        assert channel.interest == READ | HANG_UP | WRITE
         clients.sockets.node.clients[1].authenticated = False
         channel.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 18)
         channel.ready(WRITE)
@@ -73,7 +73,7 @@ def test_a_client_that_reads_nothing_is_held_until_more_input_than_replies_waits
         channel.send([bytes(2 * UNREAD_BYTES_MAX)])
         arrivals = clients.sockets.arrivals
         assert arrivals == [(turns.CLIENT_HELD, 1, True)]
-        assert channel.interest == READ | WRITE
+        assert channel.interest == READ | HANG_UP | WRITE
         sent = 0
         while channel.is_held:
             assert sent <= 2 * UNREAD_BYTES_MAX
