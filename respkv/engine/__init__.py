@@ -9,7 +9,7 @@
 `read_contexts`  remembers what a connection has read of keys that keep siblings.
 `users`          has the rules of users, `acl_file` reads them from files, and `acl` refuses what they may not do.
 `certificate_login`  logs a client in as the user that its certificate names.
-`early_logins`   checks the logins from before a new node knew the users of its cluster.
+`logins`         checks the logins that a node has accepted while it did not know the cluster's users.
 `database_rules` has the rule `db=`, and finds the databases that a command reaches.
 `monitor`        and `slowlog` record commands; `latencies` tells how long they took.
 `uses`           counts commands as uses of their keys, for eviction.

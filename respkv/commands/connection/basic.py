@@ -15,7 +15,7 @@ from respkv.engine.acl import change_user, note_refusal
 from respkv.engine.client import NO_SYNC_OPTIONS, Credentials
 from respkv.engine.context import Request
 from respkv.engine.declare import at_leader, command, keyless_command
-from respkv.engine.early_logins import note_login
+from respkv.engine.logins import note_login
 from respkv.engine.read_contexts import CausalContexts
 from respkv.engine.users import DEFAULT
 from respkv.errors import ArgumentCountError, ClientError, RefusalError, SyntaxProblemError, as_text
