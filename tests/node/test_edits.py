@@ -88,7 +88,7 @@ def test_a_start_that_reaches_nobody_leaves_no_trace(tmp_path, quorum):
 )
 @pytest.mark.parametrize(
     ("command", "name", "expected"),
-    [("CONFIG SET w 2", "write-quorum", "2"), ("ACL SETUSER app resetpass >third", "app", "third")],
+    [("CONFIG SET w 2", "write-quorum", "2"), ("ACL SETUSER app reset on >third", "app", "third")],
 )
 def test_a_restart_undoes_no_command_on_a_node_whose_edit_has_reached_nobody(tmp_path, after, command, name, expected):
     members = Members(tmp_path, f"{ADMIN}; w all; user app on >first")
@@ -96,7 +96,9 @@ def test_a_restart_undoes_no_command_on_a_node_whose_edit_has_reached_nobody(tmp
     # The files return to the dictionary in the order in which they are saved.
     files = members.processes[2].files
     before = {each: files.pop(each) for each in (LAST_START_FILE, SHARED_CONFIG_FILE)}
-    members.order(2, command)
+    (reply,) = members.ask(2, command)
+    # Without a majority, a change of users is carried out but not confirmed.
+    assert "the command was carried out" in str(reply) if name == "app" else reply == b"OK"
     saved = [each for each in files if each in before]
     members.processes[2].files = before | files
     members.start(2, f"{ADMIN}; {after}")
