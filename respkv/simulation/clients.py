@@ -36,8 +36,17 @@ SELECT_RATIO = 0.15
 class Connection:
     """The client's side of one connection."""
 
-    def __init__(self, world: World, process: Process, history: History, rng: random.Random, *, kind: str = "") -> None:
-        """`kind` is that of the port, and empty for `port`."""
+    def __init__(
+        self,
+        world: World,
+        process: Process,
+        history: History,
+        rng: random.Random,
+        *,
+        kind: str = "",
+        is_local: bool = True,
+    ) -> None:
+        """`kind` is that of the port, and empty for `port`. A local client runs on the node's machine."""
         self.world = world
         self.process = process
         self.history = history
@@ -61,7 +70,7 @@ class Connection:
         self._last_sent_at = 0.0
         self._last_received_at = 0.0
         self._answered_at = 0.0
-        self.client_id = process.open_channel(self, kind=kind)
+        self.client_id = process.open_channel(self, kind=kind, is_local=is_local)
 
     @property
     def is_alive(self) -> bool:
@@ -301,8 +310,8 @@ class Reader(Connection):
     It can wait for replies, and its requests are not part of the checked history.
     """
 
-    def __init__(self, world: World, process: Process, *, kind: str = "") -> None:
-        super().__init__(world, process, History(), random.Random(0), kind=kind)
+    def __init__(self, world: World, process: Process, *, kind: str = "", is_local: bool = True) -> None:
+        super().__init__(world, process, History(), random.Random(0), kind=kind, is_local=is_local)
         self.uses_scripts = False
         self.give_up_s = GIVE_UP_S
         """How long a program waits for a reply."""

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
+
+import hiredis
 
 from respkv.config.conf_lines import EDIT_QUORUM, PASSWORD, USER
 from respkv.simulation.clients import Reader
@@ -25,6 +28,15 @@ _QUESTIONS: Final = (
 
 class BrokenPromiseError(Exception):
     """A check has failed. The run ends, because later failures would only follow from it."""
+
+
+def code_of(reply: object) -> str:
+    """Return the first word of an error, or an empty string for another reply."""
+    return str(reply).partition(" ")[0] if isinstance(reply, hiredis.ReplyError) else ""
+
+
+def is_success(reply: object) -> bool:
+    return reply == b"OK" or isinstance(reply, int)
 
 
 @dataclass(eq=False, slots=True)
@@ -64,7 +76,17 @@ class Desk:
         self.members: list[Host] = []
         self.default_passwords: list[str] = []
         """All that `default` was ever given, by a file or a command."""
+        self.story: list[str] = []
+        """All that the operator has done."""
         self._cut: Pairs = []
+
+    def tell(self, text: str) -> None:
+        self.story.append(f"{self._world.schedule.now:7.2f} s  {text}")
+        self._world.trace.note(f"operator: {text}")
+
+    def wait(self, find_obstacle: Callable[[], str]) -> None:
+        if obstacle := self._world.wait(find_obstacle, PATIENCE_S, step_s=0.25):
+            raise BrokenPromiseError(obstacle)
 
     def install(self, process: Process, texts: Texts) -> Host:
         # Gossip takes most of the processor time of a cluster without load.
@@ -96,17 +118,40 @@ class Desk:
     def is_whole(self) -> bool:
         return self.groups() == [self.members]
 
+    def is_majority(self, hosts: list[Host]) -> bool:
+        """Return whether these members of a whole cluster can change users on their own."""
+        voters = self._world.nodes()[0][1].cluster.ring.voters
+        return 2 * sum(host.process.me in voters for host in hosts) > len(voters)
+
     def pause(self, seconds: float) -> None:
         self._world.schedule.run_until(self._world.schedule.now + seconds)
 
-    def send(self, host: Host, *lines: str) -> list[object]:
-        """Return the replies to some commands."""
-        return self._ask([host], [_LOGIN, *lines])[0][1:]
+    def command(self, host: Host, line: str, *, is_local: bool = True) -> object:
+        """Return the reply to a command, which becomes a part of the story."""
+        return self.send_at_once([(host, line)], is_local=is_local)[0]
 
-    def _ask(self, hosts: list[Host], lines: list[str]) -> list[list[object]]:
-        readers = [Reader(self._world, host.process) for host in hosts]
-        for reader in readers:
-            reader.send([line.encode().split() for line in lines])
+    def send_at_once(self, commands: list[tuple[Host, str]], *, is_local: bool = True) -> list[object]:
+        readers = [self._open(host, [_LOGIN, line], is_local=is_local) for host, line in commands]
+        replies = [reply for _, reply in self._collect(readers)]
+        for (host, line), reply in zip(commands, replies, strict=True):
+            self.tell(f"n{host.index}: {line}{'' if is_local else ' from another machine'} returns {reply!r}")
+        return replies
+
+    def ask_all(self, hosts: list[Host], line: str) -> list[object]:
+        """Return the reply of each host to a command."""
+        return [reply for _, reply in self._collect([self._open(host, [_LOGIN, line]) for host in hosts])]
+
+    def post(self, host: Host, *lines: str) -> None:
+        """Send commands without waiting for their replies."""
+        reader = self._open(host, [_LOGIN, *lines])
+        reader.on_replies = lambda _: None if reader.waiting else reader.close()
+
+    def _open(self, host: Host, lines: list[str], *, is_local: bool = True) -> Reader:
+        reader = Reader(self._world, host.process, is_local=is_local)
+        reader.send([line.encode().split() for line in lines])
+        return reader
+
+    def _collect(self, readers: list[Reader]) -> list[list[object]]:
         if self._world.wait(lambda: "waiting" * any(each.waiting for each in readers), PATIENCE_S, step_s=0.002):
             raise BrokenPromiseError(f"no answer to {next(each for each in readers if each.waiting).waiting[0]}")
         for reader in readers:
@@ -118,7 +163,8 @@ class Desk:
         hosts = [host for host in hosts if host.is_up]
         attempts = [f"AUTH default {password}" for password in self.default_passwords]
         views = {}
-        for host, replies in zip(hosts, self._ask(hosts, ["PING", *attempts, _LOGIN, *_QUESTIONS]), strict=True):
+        readers = [self._open(host, ["PING", *attempts, _LOGIN, *_QUESTIONS]) for host in hosts]
+        for host, replies in zip(hosts, self._collect(readers), strict=True):
             pong, *results, login = replies[: -len(_QUESTIONS)]
             if login != b"OK":
                 raise BrokenPromiseError(f"unasked: n{host.index} answers the login of admin with {login}")

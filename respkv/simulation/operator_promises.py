@@ -1,9 +1,10 @@
 """What an operator has asked for, and the checks of what nodes show to clients. They know nothing of baselines.
 
-unasked  A line has a value that no command, ACL LOAD or unfinished rollout has asked for.
+unasked  A line has a value that no command, ACL LOAD or unfinished rollout has asked for. -NOQUORUM asks for none.
 revoked  A node accepts a password again that a command or ACL LOAD has removed.
 open     A member serves a client without a password, or keeps the password of a wrong file.
 lost     An edit that enough members have read is not in force, or `default` accepts no password.
+undone   A rollout replaces the value of a command that was sent after its first restart.
 
 With `edit-quorum majority`, one file of several must change nothing. With `edit-quorum one`, a wrong file that reaches
 the cluster counts as an edit, unless it is empty. A `requirepass` in a node's own file counts there even if it was

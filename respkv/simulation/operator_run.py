@@ -9,11 +9,13 @@ from __future__ import annotations
 import itertools
 import random
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 
 from respkv.config.conf_lines import EDIT_QUORUM, PASSWORD, USER
 from respkv.simulation.config_files import EMPTY, NO_PASSWORD, Texts, rules_for
-from respkv.simulation.operator_desk import ADMIN, PATIENCE_S, BrokenPromiseError, Desk, Host
+from respkv.simulation.operator_access import Access
+from respkv.simulation.operator_desk import ADMIN, BrokenPromiseError, Desk, Host, code_of, is_success
 from respkv.simulation.operator_promises import (
     DIRECTIVES,
     LINES,
@@ -60,7 +62,9 @@ class OperatorRun:
         self._intentions = Intentions(self._template)
         self._may_keep_other_password = False
         self._desk.default_passwords.append(OTHER_PASSWORD)
-        self._story: list[str] = []
+        self._tell, self._wait = self._desk.tell, self._desk.wait
+        self._machines = random.Random(f"operator's machines {world.scenario.seed}")
+        """Draws whether a command is sent from the machine of its node."""
 
     def play(self) -> Iterator[str]:
         """Yield the first violation, with all that the operator had done until then."""
@@ -78,17 +82,9 @@ class OperatorRun:
                 self._go_on()
             self.rest()
         except BrokenPromiseError as error:
-            yield "\n".join([*self._story, str(error)])
+            yield "\n".join([*self._desk.story, str(error)])
 
     # --- Checks.
-
-    def _tell(self, text: str) -> None:
-        self._story.append(f"{self._world.schedule.now:7.2f} s  {text}")
-        self._world.trace.note(f"operator: {text}")
-
-    def _wait(self, find_obstacle: Callable[[], str]) -> None:
-        if obstacle := self._world.wait(find_obstacle, PATIENCE_S, step_s=0.25):
-            raise BrokenPromiseError(obstacle)
 
     def _check(self) -> dict[int, View]:
         views = self._desk.look(self._members)
@@ -225,11 +221,12 @@ class OperatorRun:
 
     # --- Commands.
 
-    def _send(self, host: Host, command: str) -> bool:
-        """Return whether a command has succeeded."""
-        (reply,) = self._desk.send(host, command)
-        self._tell(f"n{host.index}: {command} returns {reply!r}")
-        return reply == b"OK" or isinstance(reply, int)
+    def _send(self, host: Host, command: str, *, note: Callable[[], None] = lambda: None) -> bool:
+        """Return whether a command has succeeded. `note` allows its effect, so it is not called after a refusal."""
+        reply = self._desk.command(host, command, is_local=self._machines.random() < 0.5)
+        if code_of(reply) != "NOQUORUM":
+            note()
+        return is_success(reply)
 
     def _shown(self, host: Host) -> dict[str, str]:
         return self._desk.look([host])[host.index].values
@@ -247,16 +244,15 @@ class OperatorRun:
         else:
             command = f"CONFIG SET {line} {value}"
         before = self._shown(host)[line]
-        self._intentions.note_command(line, value)
-        if self._send(host, command):
+        if self._send(host, command, note=partial(self._intentions.note_command, line, value)):
             self._intentions.note_removal(line, before=before, after=value, node=host.index)
 
     def set_password(self) -> None:
         value = self._new_value(PASSWORD)
         for host in self._some(self._right_hosts()) if PASSWORD in self._lines else ():
             before = self._shown(host)[PASSWORD]
-            self._intentions.note_command(PASSWORD, value)
-            if self._send(host, f"CONFIG SET {PASSWORD} {value}"):
+            note = partial(self._intentions.note_command, PASSWORD, value)
+            if self._send(host, f"CONFIG SET {PASSWORD} {value}", note=note):
                 self._intentions.note_removal(PASSWORD, before=before, after=value, node=host.index, is_shared=False)
 
     def save(self) -> None:
@@ -286,9 +282,13 @@ class OperatorRun:
             return
         host = self._rng.choice(hosts)
         before = self._shown(host)
-        for line in (*USERS, PASSWORD):
-            self._intentions.note_load(line, host.right.value(_DEFAULT if line == PASSWORD else line), node=host.index)
-        if self._send(host, "ACL LOAD"):
+
+        def note() -> None:
+            for line in (*USERS, PASSWORD):
+                value = host.right.value(_DEFAULT if line == PASSWORD else line)
+                self._intentions.note_load(line, value, node=host.index)
+
+        if self._send(host, "ACL LOAD", note=note):
             self._note_file(host, is_acl=True)
             after = self._shown(host)
             for line in USERS:
@@ -296,12 +296,47 @@ class OperatorRun:
                     line, before=before[line], after=after[line], node=host.index, is_by_load=True
                 )
 
+    def race(self) -> None:
+        self._new_user().race()
+
+    def revoke(self) -> None:
+        self._new_user().revoke()
+
+    def _new_user(self) -> Access:
+        self._make_whole()
+        return Access(self._world, self._desk, self._rng, name=f"shop{len(self._desk.story)}")
+
     # --- Files.
 
     def roll_out(self) -> None:
         """Edit a line in all files. The nodes read it whenever they restart."""
         line = self._rng.choice(self._lines)
         self._edit(self._members, line, self._any_value(line))
+
+    def overrule(self) -> None:
+        """Roll out an edit, and send commands after some of its restarts. The edit must undo none of them."""
+        lines = [line for line in self._lines if line != PASSWORD and line not in self._intentions.unsettled]
+        if not lines or any(host.wrong_kind for host in self._members):
+            return
+        self._make_whole()
+        line, hosts = self._rng.choice(lines), self._rng.sample(self._members, len(self._members))
+        self._edit(self._members, line, self._new_value(line))
+        steps, wanted = self._rng.sample(hosts, self._rng.randint(1, len(hosts))), set[str]()
+        for host in hosts:
+            self._restart(host)
+            # The edit may win if no member that knows of the command answers, so the rollout waits for each node.
+            self._wait(lambda: "" if self._world.is_connected() else "not connected")
+            self._desk.pause(self._rng.choice(PAUSES_S))
+            if host in steps:
+                word = f"{'~k' * (line in USERS)}{next(self._numbers)}"
+                command = f"ACL SETUSER {line.removeprefix(USER)}" if line in USERS else f"CONFIG SET {line}"
+                note = partial(self._intentions.note_command, line, word)
+                if not self._send(self._rng.choice(hosts), f"{command} {word}", note=note):
+                    raise BrokenPromiseError("refused: a command fails in a whole cluster")
+                wanted = wanted | {word} if line in USERS else {word}
+        shown = self._agree()[hosts[0].index].values[line]
+        if not wanted <= set(shown.split()):
+            raise BrokenPromiseError(f"undone: the rollout has left `{line} {shown}`, without {sorted(wanted)}")
 
     def edit_one(self) -> None:
         """Edit the file of one member, and restart it."""
@@ -438,7 +473,7 @@ class OperatorRun:
         if not self._send(others[0], f"RESPKV LEAVE {host.process.me}"):
             return
         forget = f"RESPKV FORGET {host.process.me}"
-        self._wait(lambda: "" if self._desk.send(others[0], forget) == [b"OK"] else f"n{host.index} cannot leave")
+        self._wait(lambda: "" if self._desk.ask_all(others[:1], forget) == [b"OK"] else f"n{host.index} cannot leave")
         host.process.lose()
         self._members.remove(host)
         for line, due in list(self._intentions.due.items()):

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from respkv.simulation.operator_run import OperatorRun
-from respkv.simulation.operator_scenario import ACTIONS, draw_operator
+from respkv.simulation.operator_scenario import ACTIONS, LONG_ACTIONS, draw_operator
 from respkv.simulation.verdict import play
 
 STORIES = {
@@ -41,5 +41,5 @@ def test_seeds_draw_every_action_with_both_settings_with_and_without_regions():
         for scenario in map(draw_operator, range(200))
         for name, _ in scenario.actions
     }
-    assert actions == set(ACTIONS)
+    assert actions == {*ACTIONS, *LONG_ACTIONS}
     assert len(drawn) == 4 * len(actions)
