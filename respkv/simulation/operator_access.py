@@ -184,7 +184,7 @@ class Access:
     def _command(self, host: Host, rules: str, *, has_majority: bool = True) -> Command:
         is_local = self._rng.random() < 0.5
         reply = self._desk.command(host, self._line(rules), is_local=is_local)
-        if has_majority and not self._world.is_connected() and "not confirmed by" in str(reply):
+        if has_majority and "not confirmed by" in str(reply):
             return Command(rules, b"OK")  # This error only names the nodes that have missed the change.
         is_emergency = rules == DELETE or (rules == RESET and is_local)
         if (code := code_of(reply)) != (expected := "" if has_majority else "TIMEOUT" if is_emergency else "NOQUORUM"):
@@ -210,14 +210,15 @@ class Access:
         self._desk.wait(self._find_difference)
         self._desk.pause(STEP_S)
         rules = commands[0].rules
-        may_close_all = any(each.rules in {DELETE, RESET} and code_of(each.reply) != "NOQUORUM" for each in commands)
+        carried_out = {each.rules for each in commands if code_of(each.reply) != "NOQUORUM"}
         for watcher in self._watchers:
             is_missed = watcher.host in away and (watcher.password == REVOKED or rules in {"off", DELETE})
             if is_missed and self._name.encode() in watcher.messages + watcher.replies:
                 raise BrokenPromiseError(f"leaked: {watcher} has received a value that was written after `{rules}`")
-            if is_missed and watcher.is_open and watcher.replies[0] == b"OK":
+            # A node that has removed the password itself has heard of that in time.
+            if is_missed and watcher.is_open and watcher.replies[0] == b"OK" and RESET not in carried_out:
                 raise BrokenPromiseError(f"leaked: {watcher} stays open after `{rules}`")
-            if not (is_missed or may_close_all or watcher.is_open):
+            if not (is_missed or carried_out & {DELETE, RESET} or watcher.is_open):
                 raise BrokenPromiseError(f"closed: {watcher} does not outlast `{rules}`")
             watcher.close()
 

@@ -64,6 +64,7 @@ from tests.simulation import test_operator_seeds as operator
 from tests.simulation import test_rare_orders
 from tests.simulation.bug import BUGS, Bug
 from tests.simulation.bugs import (
+    access,
     ballots,
     caches,
     clocks,
@@ -101,6 +102,7 @@ from tests.simulation.bugs import (
 from tests.storage import test_sections_with_faults as paged
 
 FILES = (
+    access,
     ballots,
     caches,
     clocks,
@@ -491,6 +493,14 @@ SCENES: dict[str, Callable[[], None]] = {
     "one file is never enough": partial(operator.test_story, "one edited file is enough by default"),
     "password goes with its line": partial(operator.test_story, "empty files, with the majority"),
     "revoked password returns from a file": partial(operator.test_story, "a file with a revoked password is loaded"),
+    "minority changes users": partial(operator.test_story, "a node is cut off during a revocation, and gets a command"),
+    "overtaken command replies OK": partial(operator.test_story, "two commands for one user at once"),
+    "missed revocation closes nothing": partial(operator.test_story, "a node is down during a revocation"),
+    "timely revocation closes connections": partial(operator.test_story, "a node is down during a revocation"),
+    "data overtakes a revocation": partial(
+        operator.test_story, "after a revocation, the links of one direction open first"
+    ),
+    "rollout undoes a command": partial(operator.test_story, "commands during a rollout"),
     "order kept only for each key": partial(
         pipelined.test_a_set_does_not_overtake_a_write_on_the_leader, 1, "INCR {t}data"
     ),

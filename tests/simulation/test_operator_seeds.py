@@ -17,6 +17,11 @@ STORIES = {
     "a file with a revoked password is loaded": (7, [("command", 7), ("load", 7)]),
     "empty files, with the majority": (5, [("wrong_files", 5)]),
     "empty files, by default": (13, [("wrong_files", 13)]),
+    "two commands for one user at once": (1, [("race", 1)]),
+    "a node is down during a revocation": (1, [("revoke", 1)]),
+    "a node is cut off during a revocation, and gets a command": (2, [("revoke", 2)]),
+    "after a revocation, the links of one direction open first": (62, [("revoke", 62)]),
+    "commands during a rollout": (3, [("overrule", 3)]),
 }
 """The seed of a cluster, and the few actions that replace its own. A change of the node does not shift them."""
 
