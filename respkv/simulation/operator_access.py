@@ -134,7 +134,7 @@ class Access:
         network.cut(cut, breaks=True)
         replies = self._desk.send_at_once([(host, self._line(rules)) for host, rules in zip(hosts, both, strict=True)])
         network.mend(cut, breaks=True)
-        if not any(map(is_success, replies)) or "NOQUORUM" in map(code_of, replies):
+        if not (cut or any(map(is_success, replies))) or "NOQUORUM" in map(code_of, replies):
             raise BrokenPromiseError(f"refused: a majority answers {replies}")
         self._end(possible_users(itertools.permutations(map(Command, both, replies))))
 
