@@ -134,7 +134,7 @@ def test_only_a_local_client_can_reset_a_user_on_a_minority() -> None:
 
 
 @pytest.mark.parametrize(("is_older", "reply", "password"), [(True, "OK", "new"), (False, "NOQUORUM", "old")])
-def test_of_two_nodes_the_older_one_is_the_majority(is_older: bool, reply: str, password: str) -> None:
+def test_of_two_nodes_the_older_one_is_the_majority(*, is_older: bool, reply: str, password: str) -> None:
     scene = with_app(nodes=2)
     (survivor,) = [index for index in (0, 1) if (scene.node(index).me in scene.node(0).cluster.ring.voters) == is_older]
     scene.process(1 - survivor).kill()
@@ -179,7 +179,7 @@ def test_a_node_that_was_down_closes_a_revoked_login_before_it_serves_later_data
 
 @pytest.mark.parametrize("breaks", [False, True])
 @pytest.mark.parametrize("rules", ["<old", "off"])
-def test_a_node_that_was_cut_off_closes_a_revoked_login_before_later_messages(rules: str, breaks: bool) -> None:
+def test_a_node_that_was_cut_off_closes_a_revoked_login_before_later_messages(rules: str, *, breaks: bool) -> None:
     scene = with_app()
     revoked, other = subscriber(scene, LONE), subscriber(scene, LONE, "AUTH default any")
     isolate(scene, breaks=breaks)
