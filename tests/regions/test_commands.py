@@ -112,8 +112,10 @@ def test_settings_users_scripts_and_flushall_reach_all_regions(*, is_cut: bool) 
     if is_cut:
         scene.cut(*scene.around("us"))
     admin = Listener(scene, EU)
-    for line in ("CONFIG SET read-quorum 3", "ACL SETUSER far on >secret", "FLUSHALL"):
-        assert admin.call(line) == [b"OK"], line
+    assert admin.call("CONFIG SET read-quorum 3", "FLUSHALL") == [b"OK", b"OK"]
+    (reply,) = admin.call("ACL SETUSER far reset on >secret")
+    # One of two equal regions is no majority, so its change of users is carried out but not confirmed.
+    assert "the command was carried out" in str(reply) if is_cut else reply == b"OK"
     sha1 = hashlib.sha1(b"return(1)", usedforsecurity=False).hexdigest()
     assert admin.ask([b"FUNCTION", b"LOAD", LIBRARY], [b"SCRIPT", b"LOAD", b"return(1)"]) == [b"lib", sha1.encode()]
     scene.run(5)
