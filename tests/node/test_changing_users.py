@@ -75,6 +75,14 @@ def test_concurrent_changes_of_one_user_all_apply() -> None:
     assert all("no permissions" in str(scene.ask(index, "ACL DRYRUN app SET k v")) for index in range(3))
 
 
+@pytest.mark.parametrize("rules", [("resetpass >a", "resetpass >b", "resetpass >c"), ("+get", "+set", "+del")])
+def test_concurrent_changes_do_not_overtake_each_other_for_ever(rules: tuple[str, ...]) -> None:
+    scene = with_app()
+    clients = [scene.send(index, f"ACL SETUSER new {rule}") for index in (0, 1) for rule in rules]
+    scene.run(15.0)
+    assert [client.replies for client in clients] == [[b"OK"]] * 6
+
+
 @pytest.mark.parametrize(("deleting", "changing"), [(0, 1), (1, 0)])
 def test_a_concurrent_change_does_not_bring_back_a_deleted_user(deleting: int, changing: int) -> None:
     scene = with_app()

@@ -24,9 +24,12 @@ from respkv.engine.logins import admits
 from respkv.engine.table import find_with_subcommand
 from respkv.errors import ClientError, NoQuorumError, Outcome
 from respkv.resp.writer import OK
-from respkv.transport.steps import Step, Steps
+from respkv.transport.steps import Pause, Step, Steps
 
 ATTEMPTS_MAX: Final = 8
+BACKOFF_S: Final = 0.1
+"""A command that is overtaken again waits for a random time. Its limit is this, doubled for each attempt."""
+BACKOFF_MAX_S: Final = 5.0
 _WITHOUT_MAJORITY: Final = ClientError(
     "no majority of the nodes has it. The others may still admit the old login: repeat it there",
     code="TIMEOUT",
@@ -75,9 +78,14 @@ def write_users(context: Context, changed: Mapping[str, bytes], *, cause: str, w
     return OK if all(held.get(name, b"") == rules for name, rules in changed.items()) else _OVERTAKEN
 
 
-def repeated(attempt: Callable[[int], Steps]) -> Steps:
+def repeated(context: Context, attempt: Callable[[int], Steps]) -> Steps:
     """Run a change until no other one overtakes it (rule 3). Its argument is how often it has run before."""
     for number in range(ATTEMPTS_MAX):
+        if number > 1:
+            # Commands that contradict each other would overtake each other for ever if they all repeated at once.
+            yield Pause(context.turn.now + context.rng.uniform(0, min(BACKOFF_S * 2**number, BACKOFF_MAX_S)))
+            if not (yield from context.cluster.exchange_config()):
+                break
         if (reply := (yield from attempt(number))) != _OVERTAKEN:
             return reply
     return _OVERTAKEN

@@ -21,7 +21,7 @@ def minority_changes_users() -> list[Patch]:
 def overtaken_command_replies_ok() -> list[Patch]:
     """A command does not run again when a concurrent one has replaced its result."""
 
-    def once(attempt):
+    def once(_context, attempt):
         yield from attempt(0)
         return OK
 
