@@ -75,6 +75,11 @@ def possible_users(orders: Iterable[Sequence[Command]]) -> set[User]:
     return possible
 
 
+def _as_meant(reply: object) -> object:
+    """An error that only names the nodes that will get a change by gossip promises as much as OK."""
+    return b"OK" if "not confirmed by" in str(reply) else reply
+
+
 def _user_in(reply: Any) -> User:
     """Read a reply to ACL GETUSER."""
     if reply is None:
@@ -121,6 +126,7 @@ class Access:
         self._world, self._desk, self._rng, self._name = world, desk, rng, name
         self._members = desk.members
         self._watchers: list[_Watcher] = []
+        desk.wait(desk.find_missing_link)
         self._command(rng.choice(self._members), FIRST_RULES)
 
     def race(self) -> None:
@@ -133,8 +139,9 @@ class Access:
         self._desk.tell(f"two commands are sent at once, with the links {cut} cut")
         network.cut(cut, breaks=True)
         replies = self._desk.send_at_once([(host, self._line(rules)) for host, rules in zip(hosts, both, strict=True)])
+        replies = list(map(_as_meant, replies))
         network.mend(cut, breaks=True)
-        if not (cut or any(map(is_success, replies))) or "NOQUORUM" in map(code_of, replies):
+        if not any(map(is_success, replies)) or "NOQUORUM" in map(code_of, replies):
             raise BrokenPromiseError(f"refused: a majority answers {replies}")
         self._end(possible_users(itertools.permutations(map(Command, both, replies))))
 
@@ -172,7 +179,7 @@ class Access:
 
         def find_obstacle() -> str:
             self._write_news(rest[0])
-            return "" if self._world.is_connected() else "not connected"
+            return desk.find_missing_link()
 
         desk.wait(find_obstacle)
         self._check_watchers(away, commands)
@@ -183,9 +190,7 @@ class Access:
 
     def _command(self, host: Host, rules: str, *, has_majority: bool = True) -> Command:
         is_local = self._rng.random() < 0.5
-        reply = self._desk.command(host, self._line(rules), is_local=is_local)
-        if has_majority and "not confirmed by" in str(reply):
-            return Command(rules, b"OK")  # This error only names the nodes that have missed the change.
+        reply = _as_meant(self._desk.command(host, self._line(rules), is_local=is_local))
         is_emergency = rules == DELETE or (rules == RESET and is_local)
         if (code := code_of(reply)) != (expected := "" if has_majority else "TIMEOUT" if is_emergency else "NOQUORUM"):
             raise BrokenPromiseError(f"refused: n{host.index} answers {code or 'OK'}, and not {expected or 'OK'}")
@@ -229,7 +234,7 @@ class Access:
         return "" if len(set(shown := self._shown())) == 1 else f"the members do not agree on {self._name}: {shown}"
 
     def _end(self, possible: set[User]) -> None:
-        self._desk.wait(lambda: self._find_difference() if self._world.is_connected() else "not connected")
+        self._desk.wait(lambda: self._desk.find_missing_link() or self._find_difference())
         if (user := self._shown()[0]) not in possible:
             told = [None if each is None else sorted(each) for each in (user, *possible)]
             raise BrokenPromiseError(f"undone: {self._name} is {told[0]}, and not one of {sorted(told[1:], key=str)}")

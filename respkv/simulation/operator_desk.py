@@ -109,6 +109,11 @@ class Desk:
         self._world.network.mend([pair for pair in self._cut if pair not in pairs], breaks=True)
         self._cut = pairs
 
+    def find_missing_link(self) -> str:
+        """Return an obstacle unless all members reach each other. Nodes notice a broken link only at its reset."""
+        is_broken = any(link.broken for one in self.members for link in one.process.links.values() if link.target.node)
+        return "" if self._world.is_connected() and not is_broken else "not connected"
+
     def groups(self) -> list[list[Host]]:
         """Return the running members that reach each other."""
         running = [host for host in self.members if host.is_up]

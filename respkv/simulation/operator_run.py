@@ -319,13 +319,14 @@ class OperatorRun:
         if not lines or any(host.wrong_kind for host in self._members):
             return
         self._make_whole()
+        self._wait(self._desk.find_missing_link)
         line, hosts = self._rng.choice(lines), self._rng.sample(self._members, len(self._members))
         self._edit(self._members, line, self._new_value(line))
         steps, wanted = self._rng.sample(hosts, self._rng.randint(1, len(hosts))), set[str]()
         for host in hosts:
             self._restart(host)
             # The edit may win if no member that knows of the command answers, so the rollout waits for each node.
-            self._wait(lambda: "" if self._world.is_connected() else "not connected")
+            self._wait(self._desk.find_missing_link)
             self._desk.pause(self._rng.choice(PAUSES_S))
             if host in steps:
                 word = f"{'~k' * (line in USERS)}{next(self._numbers)}"
