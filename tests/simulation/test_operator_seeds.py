@@ -21,6 +21,7 @@ STORIES = {
     "a node is down during a revocation": (1, [("revoke", 1)]),
     "a node is cut off during a revocation, and gets a command": (2, [("revoke", 2)]),
     "after a revocation, the links of one direction open first": (62, [("revoke", 62)]),
+    "an emergency command on a node that has not noticed that it is cut off": (24, [("revoke", 24)]),
     "commands during a rollout": (3, [("overrule", 3)]),
 }
 """The seed of a cluster, and the few actions that replace its own. A change of the node does not shift them."""

@@ -23,7 +23,6 @@ from respkv.engine.context import Context, Request
 from respkv.engine.logins import admits
 from respkv.engine.table import find_with_subcommand
 from respkv.errors import ClientError, NoQuorumError, Outcome
-from respkv.resp.writer import OK
 from respkv.transport.steps import Pause, Step, Steps
 
 ATTEMPTS_MAX: Final = 8
@@ -70,12 +69,12 @@ def write_users(context: Context, changed: Mapping[str, bytes], *, cause: str, w
         config = shared_config.with_users(config, changed, cluster.command_stamp(USER + name for name in changed))
         return shared_config.with_revocations(config, revoked)
 
-    if (reply := (yield from cluster.spread(change, cause=cause))) != OK:
-        return reply
+    # Its error says that silent nodes will get the change later, which is true only if the checks below pass.
+    reply = yield from cluster.spread(change, cause=cause)
     if not (yield from cluster.exchange_config()):
         return _WITHOUT_MAJORITY
     held = users_in(cluster.config)
-    return OK if all(held.get(name, b"") == rules for name, rules in changed.items()) else _OVERTAKEN
+    return reply if all(held.get(name, b"") == rules for name, rules in changed.items()) else _OVERTAKEN
 
 
 def repeated(context: Context, attempt: Callable[[int], Steps]) -> Steps:
