@@ -20,7 +20,7 @@ STORIES = {
     "two commands for one user at once": (1, [("race", 1)]),
     "a node is down during a revocation": (1, [("revoke", 1)]),
     "a node is cut off during a revocation, and gets a command": (2, [("revoke", 2)]),
-    "after a revocation, the links of one direction open first": (62, [("revoke", 62)]),
+    "after a revocation, the links of one direction open first": (72, [("revoke", 72)]),
     "an emergency command on a node that has not noticed that it is cut off": (24, [("revoke", 24)]),
     "commands during a rollout": (3, [("overrule", 3)]),
 }
