@@ -40,12 +40,12 @@ _HOT_BY_PACKAGE: Final = {
     "versions": "clock policy records",
     "resp": "glob numbers budget replies pipeline writer reader",
     "transport": "codec bounds frames packets steps rpc_methods turn",
-    "datatypes.types": "deadlines lists sorted_sets entry_ids streams unions ranking receipt_part fields filters "
-    "consumer_groups geohash",
+    "datatypes.types": "deadlines lists sorted_sets entry_ids streams unions ranking receipt_part unexpired "
+    "filters consumer_groups geohash",
     "datatypes.elements": "causal_context cells numbers units packed_units directory sections runs parts "
     "receipts names",
     "datatypes.json": "texts selectors paths cells totals orphans containers tree parts documents",
-    "datatypes.kinds": "base strings hashes sets sorted_sets lists streams filters documents hidden table",
+    "datatypes.kinds": "base strings expirable hashes sets sorted_sets lists streams filters documents hidden table",
     "datatypes": "collection folding packed packed_hashes packed_totals validity",
     "scripting": "interpreter",
     "storage": "log_format timetables overdue key_counts freeze hash_trees section_rows garbage open_collections "
@@ -67,8 +67,8 @@ _HOT_BY_PACKAGE: Final = {
     "moments": "recorder",
     "backup": "rows replay export",
     "pubsub": "subscriptions messages tracking",
-    "keyspace": "host strings hashes copying keyspace key_changes undo events limits resets endings room usage sample "
-    "rules losses actor field_values document_texts",
+    "keyspace": "host strings expiring copying keyspace key_changes undo events limits resets endings room usage "
+    "sample rules losses actor field_values document_texts",
     "search.cluster": "documents slices local_index indexes coverage server queries",
     "linearizable": "kept_replies leadership majority_read",
     "leader": "host reservations script_cache jobs summaries batching runner executor notifications takeovers "
@@ -79,7 +79,7 @@ _HOT_BY_PACKAGE: Final = {
     "commands.documents": "drafts basic",
     "commands.keys": "partition_walk pages basic",
     "commands.scripting": "scripts pipelines",
-    "commands.shared": "gathering elements expiry options",
+    "commands.shared": "gathering elements expiry options element_expiry",
     "commands.sorted_sets": "basic ranges geo geo_searches",
     "commands.streams": "basic reads",
     "commands.strings": "counters basic",

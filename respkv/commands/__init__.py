@@ -4,6 +4,7 @@
 
 By type: `strings`, `hashes`, `lists`, `sets`, `sorted_sets` and `streams`.
 `hash_fields` has the commands on hashes that take the word FIELDS, and let fields expire.
+`set_members` has those that let the members of sets expire.
 `filters` has those on Bloom filters.
 `documents` has the commands on JSON documents, and `search` those on indexes.
 `keys` has the commands for keys of any type.

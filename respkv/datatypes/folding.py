@@ -44,7 +44,7 @@ from respkv.datatypes.elements.cells import (
 from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.receipts import RECEIPTS, is_in_use, name_of
 from respkv.datatypes.kinds.table import KINDS, new_part, numbers_of
-from respkv.datatypes.types.deadlines import DEADLINES, TIME_AT
+from respkv.datatypes.types.deadlines import FIELD_DEADLINES, TIME_AT
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
     ACTOR_AT,
@@ -209,7 +209,7 @@ def fold(collection: Collection, places: Iterable[Place], basis: FoldBasis, *, a
 
 
 def _is_overdue(collection: Collection, name: bytes, stamp: int) -> bool:
-    cell = collection.parts[DEADLINES].cells.get(name) if DEADLINES in collection.parts else None
+    cell = collection.parts[FIELD_DEADLINES].cells.get(name) if FIELD_DEADLINES in collection.parts else None
     return any(stamp_at(entry, TIME_AT) <= milliseconds(stamp) for entry in entries_of(cell)[0])
 
 

@@ -2,7 +2,8 @@
 
 `keyspace`     is what a command sees and changes; `limits` bounds its values and replies.
 `key_changes`  is its base: it versions and stores the changes, and collects them for the replicas.
-`strings`      has what only strings need, and `hashes` the expiry of fields. `copying` copies a key of any type.
+`strings`      has what only strings need, and `expiring` the expiry of fields and members.
+`copying`      copies a key of any type.
 `field_values` reads and writes the values of a hash, in its packed form if it is small. `document_texts` reads
                a whole JSON document likewise.
 `host`         is the interface to the keyspace's owner: the leader, or a node that works on copies.

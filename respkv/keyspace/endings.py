@@ -8,7 +8,7 @@ Rule 2: The floor also removes earlier writes that have not arrived. So it does 
 still sending what it wrote then. A command ends the key as with one leader in that case.
 Rule 3: Background expiry deletes a key only after all writes that other regions made before its expiry have arrived.
 Rule 4: That deletion gets the earliest possible version. It must not look like a write after the key's next life.
-Rule 5: Rules 3 and 4 also hold for the expired fields of a hash. No floor rises for them, because the key lives on.
+Rule 5: Rules 3 and 4 also hold for expired fields and members. No floor rises for them, because the key lives on.
 """
 
 from __future__ import annotations
@@ -57,6 +57,6 @@ class Endings:
         """Return whether background expiry may delete a collection with this past expiry (rule 3)."""
         return self.is_in_step and self.arrived_ms > milliseconds(end_of(expiry))
 
-    def fields_until_ms(self) -> int:
-        """Return the time up to which background expiry may remove the expired fields of hashes (rule 5)."""
+    def elements_until_ms(self) -> int:
+        """Return the time up to which background expiry may remove the expired elements of a hash or a set (rule 5)."""
         return self.arrived_ms - 1 if self.is_in_step else -1

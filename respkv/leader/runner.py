@@ -20,7 +20,7 @@ from respkv.errors import (
     Outcome,
     OutOfMemoryError,
 )
-from respkv.keyspace import hashes
+from respkv.keyspace import expiring
 from respkv.keyspace.events import Event, Message
 from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.keyspace.rules import Rules
@@ -121,7 +121,7 @@ class CommandRunner:
                 left_bytes = 0
             if place and self._load_queue.needs_sections(job.keys):
                 left_bytes = 0
-            if keyspace.rules.is_linearizable and left_bytes > 0 and not self._delete_expired_fields(job):
+            if keyspace.rules.is_linearizable and left_bytes > 0 and not self._delete_expired_elements(job):
                 left_bytes = 0
             if (
                 job.is_write
@@ -285,17 +285,17 @@ class CommandRunner:
                     # The command may have to wait or to start again, but the deletion is written with this batch.
                     self._expired.append(("expired", key))
 
-    def _delete_expired_fields(self, job: Job) -> bool:
-        """Delete some expired fields of a command's keys. Returns False if it has to wait, because more are left.
+    def _delete_expired_elements(self, job: Job) -> bool:
+        """Delete some expired elements of a command's keys. Returns False if it has to wait, because more are left.
 
         A reserved key stays as it is. Otherwise a script that takes long would have to start again and again.
         """
         keyspace = self._keyspace
         for key in job.keys if job.words[0] != EXPIRED else ():
-            if hashes.has_expired_fields(keyspace, key) and key not in self._reservations.reserved:
-                hashes.delete_expired_fields(keyspace, key, until_ms=keyspace.now_ms)
+            if expiring.has_expired_elements(keyspace, key) and key not in self._reservations.reserved:
+                expiring.delete_expired_elements(keyspace, key, until_ms=keyspace.now_ms)
                 self._expired += keyspace.take_events()
-                if hashes.has_expired_fields(keyspace, key):
+                if expiring.has_expired_elements(keyspace, key):
                     return False
         return True
 

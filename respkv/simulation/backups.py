@@ -191,7 +191,7 @@ class Backups(Programs):
 
 
 def _expires(value: Value, until_ms: int) -> bool:
-    return any(0 < at_ms <= until_ms for at_ms in (value.expire_at_ms, *value.field_expiries.values()))
+    return any(0 < at_ms <= until_ms for at_ms in (value.expire_at_ms, *value.element_expiries.values()))
 
 
 def take_backup(reader: Reader) -> Generator[Wait, None, Snapshot | None]:

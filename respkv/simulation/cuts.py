@@ -11,7 +11,7 @@ from respkv.backup.cut import ConsistentCut, ShareRange, summary_of
 from respkv.backup.export import entries_of
 from respkv.datatypes.dumps import restored
 from respkv.datatypes.rdb import files
-from respkv.datatypes.rdb.values import ExpiringFields
+from respkv.datatypes.rdb.values import ExpiringElements
 from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID, format_id
 from respkv.datatypes.types.sorted_sets import unpack_score
 from respkv.ids import NodeId
@@ -29,7 +29,7 @@ class Value(NamedTuple):
     elements: Any
     expire_at_ms: int
     """0 if the key never expires."""
-    field_expiries: dict[bytes, int]
+    element_expiries: dict[bytes, int]
 
 
 def value_in(payload: bytes, *, expire_at_ms: int) -> Value:
@@ -40,7 +40,7 @@ def value_in(payload: bytes, *, expire_at_ms: int) -> Value:
             [[format_id(each), blobs_in(fields)] for each, fields in elements.entries(FIRST_ID, LAST_ID)],
             payload,
         )
-    return Value(kind.name, elements, expire_at_ms, elements.expiries if isinstance(elements, ExpiringFields) else {})
+    return Value(kind.name, elements, expire_at_ms, elements.expiries if isinstance(elements, ExpiringElements) else {})
 
 
 def cut_of(shares: Mapping[NodeId, bytes]) -> ConsistentCut:

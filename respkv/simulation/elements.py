@@ -19,9 +19,9 @@ from typing import Final
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.types import hyperloglog
 from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID
-from respkv.datatypes.types.fields import Fields
 from respkv.datatypes.types.lists import List
 from respkv.datatypes.types.streams import Stream
+from respkv.datatypes.types.unexpired import Unexpired
 from respkv.resp.replies import blobs_in
 from respkv.simulation.copies import newest_record, value_seen
 from respkv.simulation.history import END, EXPIRING, NEVER, WAITING, History, Outcome, Request, family_of
@@ -193,7 +193,7 @@ def final_names(world: World, key: bytes) -> list[bytes]:
     if part is None:
         return []
     if collection.has_deadlines():
-        part = Fields(collection, world.last_wall_ms())
+        part = Unexpired(collection, collection.kind(), now_ms=world.last_wall_ms())
     if isinstance(part, Stream):
         return [blobs_in(fields)[0] for _, fields in part.entries(FIRST_ID, LAST_ID)]
     return part.slice(0, len(part.cells)) if isinstance(part, List) else sorted(part.cells)

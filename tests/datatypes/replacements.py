@@ -9,9 +9,9 @@ from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import AT_LEAST
 from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.kinds.table import KINDS
-from respkv.datatypes.types.fields import Fields
 from respkv.datatypes.types.lists import List
 from respkv.datatypes.types.sorted_sets import SortedSet, pack_score
+from respkv.datatypes.types.unexpired import Unexpired
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, stamped
 from tests.support.histories import add
 
@@ -110,5 +110,5 @@ class History:
         else:
             part.put(name, self.value())
             if self.kind == HASH:
-                Fields(copy, 0).set_expiry(name, 5000)
+                Unexpired(copy, HASH, now_ms=0).set_expiry(name, 5000)
         copy.leave_receipts()

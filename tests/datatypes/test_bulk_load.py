@@ -14,10 +14,10 @@ from respkv.datatypes.elements import directory, sections
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import Cell
 from respkv.datatypes.elements.packed_units import joined_maps
-from respkv.datatypes.elements.parts import Part, PlainPart
+from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.table import KINDS
-from respkv.datatypes.types.deadlines import Hash
+from respkv.datatypes.types.deadlines import Expirable, Members
 from respkv.datatypes.types.lists import List
 from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, stamped
@@ -57,7 +57,7 @@ def test_bulk_loads_equal_single_writes(kind: int, monkeypatch: pytest.MonkeyPat
         monkeypatch.setattr(sections, "UNDIVIDED_BYTES_MAX", (600, 1 << 20)[seed % 5 % 2])
         found = History(seed, kind).play()
         with monkeypatch.context() as patched:
-            for part_class in (PlainPart, SortedSet, Hash):
+            for part_class in (Members, SortedSet, Expirable):
                 patched.setattr(part_class, "can_load", lambda _: False)
             patched.setattr(Collection, "_are_new", lambda *_: False)
             assert found == CellByCell(seed, kind).play(), seed

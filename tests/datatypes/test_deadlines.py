@@ -8,12 +8,12 @@ import pytest
 
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.elements import sections
-from respkv.datatypes.types.deadlines import DEADLINES
+from respkv.datatypes.types.deadlines import FIELD_DEADLINES
 from respkv.datatypes.validity import is_well_formed
-from respkv.keyspace import hashes
+from respkv.keyspace import expiring
 from respkv.keyspace.patches import apply, patch_between
 from respkv.keyspace.rules import Decided
-from respkv.versions.records import fields_due_ms, identity
+from respkv.versions.records import elements_due_ms, identity
 from tests.support.beside_redis import decoded
 from tests.support.leaders import Peer, exchange
 
@@ -26,7 +26,7 @@ def at(ms: int, *peers: Peer) -> None:
 
 
 def remove_expired(peer: Peer) -> None:
-    hashes.delete_expired_fields(peer.db, b"k", until_ms=peer.turn.wall_ms)
+    expiring.delete_expired_elements(peer.db, b"k", until_ms=peer.turn.wall_ms)
     peer.do()
 
 
@@ -61,7 +61,7 @@ def test_deadlines_without_a_field_are_removed_and_spare_its_next_life() -> None
     assert one.do("HINCRBY k c 1", "HPTTL k FIELDS 1 c") == [b"1", b"-1"]
     at(200, one)
     remove_expired(one)
-    assert DEADLINES not in open_record(one.whole()[1]).parts
+    assert FIELD_DEADLINES not in open_record(one.whole()[1]).parts
     assert one.do("HLEN k") == [b"2"]
 
 
@@ -69,13 +69,13 @@ def test_malformed_deadlines_are_refused() -> None:
     peer = Peer(1)
     peer.do("HSETEX k PX 100 FIELDS 1 f v")
     collection = open_record(peer.whole()[1])
-    head, entry = collection.identity(), collection.parts[DEADLINES].cells[b"f"]
+    head, entry = collection.identity(), collection.parts[FIELD_DEADLINES].cells[b"f"]
     for damaged in (entry[:-1], entry + b"=", entry[:24] + b"\x7f" + entry[25:]):
-        collection.parts[DEADLINES].cells.put(b"f", damaged)
+        collection.parts[FIELD_DEADLINES].cells.put(b"f", damaged)
         assert not is_well_formed(head + collection.pack_elements())
-    collection.parts[DEADLINES].cells.put(b"f", entry)
+    collection.parts[FIELD_DEADLINES].cells.put(b"f", entry)
     elements = collection.pack_elements()
-    del collection.parts[DEADLINES]
+    del collection.parts[FIELD_DEADLINES]
     assert is_well_formed(head + elements)
     assert not is_well_formed(head + collection.pack_elements())
     assert not is_well_formed(collection.identity() + elements)
@@ -102,7 +102,7 @@ def check_timer(peer: Peer) -> None:
     live = [name.encode() for name, time in zip(NAMES, times, strict=True) if time != -2]
     assert sorted(decoded(peer("HKEYS", "k"))) == live
     assert (decoded(peer("HLEN", "k")), peer.db.exists(b"k")) == (len(live), bool(live))
-    assert all(time >= fields_due_ms(record) for time in times if time > 0)
+    assert all(time >= elements_due_ms(record) for time in times if time > 0)
 
 
 @pytest.mark.slow_cases

@@ -8,7 +8,7 @@ import pytest
 
 from respkv import formats
 from respkv.datatypes.elements import sections
-from respkv.datatypes.types import fields
+from respkv.datatypes.types import unexpired
 from respkv.repair.rebalancing.ring_changes import RingChanges
 from respkv.simulation.copies import held_record
 from respkv.versions.records import has_timer, holds_value
@@ -155,7 +155,7 @@ def test_a_cache_is_told_of_each_field_although_a_replica_is_away() -> None:
 @pytest.mark.slow
 def test_a_large_hash_is_repaired_restarted_and_emptied(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 8)
-    monkeypatch.setattr(fields, "REMOVED_MIN", 10)
+    monkeypatch.setattr(unexpired, "REMOVED_MIN", 10)
     scene = Scene(nodes=3, memtable_bytes=1 << 12, directives={"max-hint-window": "0", "anti-entropy-interval": "1"})
     scene.ask(0, *(f"HSET k f{number} v" for number in range(120)))
     scene.process(2).kill(power_lost=False)
@@ -218,7 +218,7 @@ def test_a_leader_with_a_slower_clock_does_not_see_expired_fields_again() -> Non
     for index in others:
         scene.skew(index, -4000)
     scene.run(3)
-    count = fields.REMOVED_MIN + 10
+    count = unexpired.REMOVED_MIN + 10
     pairs = " ".join(f"f{number} 1" for number in range(count))
     assert scene.ask(leader, f"HSETEX k PX 100 FIELDS {count} {pairs}", "HINCRBY k f0 1", "HSET k kept 1") == [1, 2, 1]
     scene.run(0.2)

@@ -189,7 +189,7 @@ def test_a_collection_that_is_evicted_between_its_pieces_is_named_and_not_left_i
     assert "evicted" in next(tally.failures())
 
 
-def write_fields(cluster, expiry_of, *, evicted_at=None):
+def write_expiring(cluster, expiry_of, *, evicted_at=None):
     """Write a hash of three pieces, in which field number n has the expiry `expiry_of(n)`, unless that is None."""
 
     def elements():
@@ -215,14 +215,14 @@ def write_fields(cluster, expiry_of, *, evicted_at=None):
     ids=["later and later", "earlier and earlier", "one lasts"],
 )
 def test_an_eviction_between_pieces_is_noticed_if_fields_expire(cluster, expiry_of, evicted_at):
-    tally = write_fields(cluster, expiry_of, evicted_at=evicted_at)
+    tally = write_expiring(cluster, expiry_of, evicted_at=evicted_at)
     assert (tally.count, cluster[0].ask("EXISTS", "large")) == (0, 0)
     assert "evicted" in next(tally.failures())
 
 
 @pytest.mark.slow
 def test_fields_that_have_expired_are_not_taken_for_an_eviction(cluster):
-    tally = write_fields(cluster, lambda n: 1000 if n <= COUNT_MAX else EXPIRY_MS)
+    tally = write_expiring(cluster, lambda n: 1000 if n <= COUNT_MAX else EXPIRY_MS)
     assert (tally.count, list(tally.failures()), cluster[0].ask("HLEN", "large")) == (1, [], COUNT_MAX + 9)
 
 

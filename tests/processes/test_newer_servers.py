@@ -61,7 +61,7 @@ def let_fields_expire(client: Any) -> None:
         client.hpexpireat(key, EXPIRY_MS - 70_000, names[1])
 
 
-def field_expiries(client: Any) -> list[list[int]]:
+def element_expiries(client: Any) -> list[list[int]]:
     return [client.hpexpiretime(key, *sorted(client.hkeys(key))) for key in ("hash:1", "hash:5", "hash:1500")]
 
 
@@ -96,7 +96,7 @@ def test_their_data_comes_in(cluster: Cluster, ours: Any, theirs: Any, program: 
         {key: at for key, (at, _) in expected.items()}, rel=1e-8
     )
     assert pending_of(ours, "sizes") == pending_of(theirs, "sizes")
-    assert field_expiries(ours) == field_expiries(theirs)
+    assert element_expiries(ours) == element_expiries(theirs)
     assert ours.fcall("hello", 0) == b"hi"
     # What has come in can leave again.
     theirs.restore("back", 0, ours.dump("sizes"))
@@ -157,7 +157,7 @@ def test_they_start_from_a_backup(cluster: Cluster, ours: Any, program: str, tmp
     options = ["--port", str(port), "--sanitize-dump-payload", "yes"]
     with stock_server(tmp_path, *options, program=program), redis.Redis(HOST, port, protocol=2) as theirs:
         assert contents(theirs) == contents(ours)
-        assert field_expiries(theirs) == field_expiries(ours)
+        assert element_expiries(theirs) == element_expiries(ours)
         assert theirs.xrevrange("sizes") == ours.xrevrange("sizes")
         assert pending_of(theirs, "sizes") == pending_of(ours, "sizes")
         assert theirs.fcall("hello", 0) == b"hi"

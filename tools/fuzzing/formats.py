@@ -27,8 +27,8 @@ from respkv.datatypes.rdb import files as rdb_files
 from respkv.datatypes.rdb.listpacks import listpack
 from respkv.datatypes.types.consumer_groups import Consumer, Group, Pending
 from respkv.datatypes.types.entry_ids import pack_id
-from respkv.datatypes.types.fields import Fields
 from respkv.datatypes.types.streams import Stream
+from respkv.datatypes.types.unexpired import Unexpired
 from respkv.datatypes.validity import is_well_formed
 from respkv.engine.users import CATEGORIES, read_user
 from respkv.errors import ClientError
@@ -105,8 +105,8 @@ def restore_dump(data: bytes) -> None:
         dumps.why_incomplete(payload)
         kind, collection = value.kind, Collection(CausalContext())
         part = kind.for_writing(collection.part(kind.code, _VERSION), collection)
-        if isinstance(value.elements, values.ExpiringFields):
-            part = Fields(collection, -1)
+        if isinstance(value.elements, values.ExpiringElements):
+            part = Unexpired(collection, HASH, now_ms=-1)
         kind.restore(value.elements, part)
         assert all(map(is_well_formed, collection.take_deltas())), "replicas would refuse the value"
         assert dumps.restored(encoding.sealed(kind.dump(part, collection.context))).kind is kind

@@ -11,7 +11,7 @@ from respkv.commands.shared.options import Options, Parsers, parse_options
 from respkv.datatypes.elements.names import CURSOR_BITS, position_of, scan
 from respkv.datatypes.kinds.base import E, Kind
 from respkv.datatypes.kinds.table import KINDS
-from respkv.datatypes.types.fields import UnexpiredCells
+from respkv.datatypes.types.unexpired import UnexpiredCells
 from respkv.errors import SyntaxProblemError
 from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.glob import matches

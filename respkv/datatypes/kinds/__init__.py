@@ -3,5 +3,6 @@
 `base` defines the interface of these classes, and `table` lists all of them.
 
 `strings`, `hashes`, `sets`, `sorted_sets`, `lists`, `streams`, `filters` and `documents` have the types that clients
-see, and `hidden` has receipts and deadlines. docs/internals/extending.md says how to add one.
+see, and `hidden` has receipts and deadlines. `expirable` has what hashes and sets share.
+docs/internals/extending.md says how to add one.
 """

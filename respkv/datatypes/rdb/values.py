@@ -7,22 +7,22 @@ from respkv.errors import MalformedDumpError
 from respkv.versions.records import FOREVER
 
 
-class ExpiringFields(dict[bytes, bytes]):
-    """The fields and values of a hash, with the times at which some of them expire."""
+class ExpiringElements(dict[bytes, bytes]):
+    """The elements of a hash or a set, with the times at which some of them expire."""
 
     def __init__(self, values: dict[bytes, bytes], expiries: dict[bytes, int]) -> None:
         super().__init__(values)
         self.expiries = expiries
-        """The expiry of each field that has one, in unix ms."""
+        """The expiry of each element that has one, in unix ms."""
 
     def left_at(self, now_ms: int) -> dict[bytes, bytes]:
-        """Return the fields that have not expired."""
+        """Return the elements that have not expired."""
         values = {name: value for name, value in self.items() if self.expiries.get(name, FOREVER) > now_ms}
         return with_expiries(values, {name: at_ms for name, at_ms in self.expiries.items() if at_ms > now_ms})
 
 
 def with_expiries(values: dict[bytes, bytes], expiries: dict[bytes, int]) -> dict[bytes, bytes]:
-    return ExpiringFields(values, expiries) if expiries else values
+    return ExpiringElements(values, expiries) if expiries else values
 
 
 def counted_head(number: int, count: int) -> bytes:

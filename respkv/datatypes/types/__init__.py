@@ -3,8 +3,8 @@
 `lists`            the part of a list, and the places of its elements
 `sorted_sets`      the part of a sorted set, and its scores; `ranking` has the members in their order
 `streams`          the part of a stream; `entry_ids` and `consumer_groups` belong to it
-`deadlines`        the part of a hash, and the hidden one that says when its fields expire
-`fields`           a hash without its expired fields, as commands see and change it
+`deadlines`        the parts of a hash and a set, and the hidden ones that say when their elements expire
+`unexpired`        a hash or a set without its expired elements, as commands see and change it
 `receipt_part`     the hidden part that holds receipts
 `unions`           the cells of bitmaps and HyperLogLogs, whose concurrent values are united
 `filters`          the part of a Bloom filter; `filter_layers` has the sizes of its layers, and the bits of an item

@@ -52,7 +52,7 @@ from respkv.errors import (
     ScriptRefusedError,
     error_from,
 )
-from respkv.keyspace import hashes
+from respkv.keyspace import expiring
 from respkv.keyspace.events import CALLED, USED
 from respkv.keyspace.heat import Uses, pack_uses
 from respkv.keyspace.keyspace import Keyspace, Run
@@ -501,7 +501,7 @@ class ScriptRun(Caller):
             is_cold = is_current = False
         if is_current and db.rules.is_linearizable:
             is_blocked = is_cold or key in reservations_in(db).reserved
-            is_current = not (is_blocked or db.has_expired(key) or hashes.has_expired_fields(db, key))
+            is_current = not (is_blocked or db.has_expired(key) or expiring.has_expired_elements(db, key))
         if (db.asked is not None or is_cold) and not is_current:
             if self._may_restart:
                 self._needed.append(key)

@@ -12,7 +12,7 @@ Rule 3: the elements of a collection are removed by its leader only, like by any
 itself would lose those of which another node has changed the expiry.
 Rule 4: in a linearizable database that also holds for strings, because a key must not return when the leader changes.
 Rule 5: with several regions, only the first live one deletes collections, when `keyspace.endings` allows it.
-Rule 6: rules 2 to 5 also hold for the expired fields of a hash, which are removed some at a time.
+Rule 6: rules 2 to 5 also hold for the expired elements of a hash or a set, which are removed some at a time.
 Rule 7: while a replica is away, expired collections wait as `storage.overdue` keys. They come up again when the routes
 allow their deletion, because there may be millions by then.
 """
@@ -34,7 +34,7 @@ from respkv.coordinator.route_table import RouteTable
 from respkv.databases import is_linearizable
 from respkv.errors import ClientError
 from respkv.ids import NodeId
-from respkv.keyspace import hashes
+from respkv.keyspace import expiring
 from respkv.keyspace.endings import end_of
 from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.leader.executor import Executor
@@ -52,8 +52,8 @@ from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
     EXPIRY_AT,
     INTERVALS_COUNT_AT,
+    elements_due_ms,
     expiry_of,
-    fields_due_ms,
     hidden_from_ms,
     is_collection,
     is_timed,
@@ -80,13 +80,13 @@ PAUSE_AFTER_SWEEP_S: Final = 1.0
 PAUSE_AFTER_OVERFLOW_S_MAX: Final = 60.0
 START_LOOK_S: Final = 1.0
 """How often a node that has started looks whether it knows the clock of a peer."""
-_FIELDS_DELETED: Final = b"+FIELDS\r\n"
+_ELEMENTS_DELETED: Final = b"+FIELDS\r\n"
 _OVERFLOWED: Final = b"overflowed"
 """The result of a sweep that has stopped, because the timetable had to leave out again all that it had added."""
 
 
 class _Deletion(Job):
-    """Deletes an expired collection on its leader, or expired fields."""
+    """Deletes an expired collection on its leader, or expired elements."""
 
     __slots__ = ("_then",)
 
@@ -263,7 +263,7 @@ class Expiry:
             overdue.before_ms = max(overdue.before_ms, unseen_ms - TICK_MS)
 
     def _is_overdue(self, partition: int, key: bytes, record: bytes, wall_ms: int) -> bool:
-        """Return whether a collection has expired as a whole or with all its fields, and has to stay."""
+        """Return whether a collection has expired as a whole or with all its elements, and has to stay."""
         return hidden_from_ms(record) <= wall_ms and self._may_miss_writes(partition)
 
     # --- keys whose time has come
@@ -305,12 +305,12 @@ class Expiry:
         self._key_counts.postpone(partition, key, at_ms, now_ms=wall_ms)
 
     def _delete_collection(self, partition: int, key: bytes, record: bytes) -> int:
-        """Delete an expired collection or fields. If they have to stay, return when the next field expires."""
+        """Delete an expired collection or elements. If they have to stay, return when the next element expires."""
         if self._may_miss_writes(partition) or not self._has_far_writes(key, record):
             # The other side of a network cut may have changed the expiry. Clients do not see the key meanwhile, nor may
             # they cache it.
             self._tracking.expired(key)
-            return hashes.next_field_expiry_ms(self._executor.keyspace, key)
+            return expiring.next_element_expiry_ms(self._executor.keyspace, key)
         # After an error it is tried again when the key comes up next.
         with suppress(ClientError):
             self._executor.submit(_Deletion(self._delete, key, self._deleted))
@@ -320,10 +320,10 @@ class Expiry:
     def _delete(self, db: Keyspace, words: list[bytes]) -> bytes:
         if self._has_own_expiry_passed(self._store.get(words[1])):
             return ONE if db.delete_expired(words[1]) else ZERO
-        return _FIELDS_DELETED if hashes.delete_expired_fields(db, words[1], until_ms=self._wall_ms()) else ZERO
+        return _ELEMENTS_DELETED if expiring.delete_expired_elements(db, words[1], until_ms=self._wall_ms()) else ZERO
 
     def _has_own_expiry_passed(self, record: bytes) -> bool:
-        """Return whether a key has expired as a whole, and not only some of its fields."""
+        """Return whether a key has expired as a whole, and not only some of its elements."""
         return (expiry_of(record) or NEVER_MS) <= self._wall_ms()
 
     def _leads(self, partition: int) -> bool:
@@ -352,8 +352,8 @@ class Expiry:
         if self._has_own_expiry_passed(record):
             is_known, until_ms = rules.may_delete(expiry), milliseconds(end_of(expiry))
         else:
-            until_ms = fields_due_ms(record)
-            is_known = rules.fields_until_ms(until_ms) == until_ms
+            until_ms = elements_due_ms(record)
+            is_known = rules.elements_until_ms(until_ms) == until_ms
         if not is_known:
             self._far_arrivals.want(until_ms)
         return is_known
@@ -362,12 +362,12 @@ class Expiry:
         self._deleting.discard(key)
         self._statistics.expired_keys += reply == ONE
         partition = self._store.partition(key)
-        if reply == _FIELDS_DELETED and key in self._key_counts.volatile[partition]:
+        if reply == _ELEMENTS_DELETED and key in self._key_counts.volatile[partition]:
             # More may have expired, and need not wait for a retry.
             due_ms = first_due_ms(self._store.records(partition)[key])
             self._key_counts.postpone(partition, key, due_ms, now_ms=self._wall_ms())
             if tick_of(due_ms) <= self._wall_ms() and self._store.elements.is_divided(key):
-                # A step on sections that are on disk removes only a few dozen fields.
+                # A step on sections that are on disk removes only a few dozen elements.
                 self.due = min(self.due, self._turn.now + BACKLOG_INTERVAL_S)
 
     # --- keys that the timetable has left out

@@ -9,7 +9,7 @@ from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.kinds.documents import DOCUMENT_KIND
 from respkv.datatypes.kinds.hashes import HASH_KIND
 from respkv.datatypes.packed_hashes import names_and_values
-from respkv.datatypes.types.fields import Fields
+from respkv.datatypes.types.unexpired import Unexpired
 from respkv.errors import ClientError
 from respkv.storage.store import Store
 from respkv.versions.records import FOREVER, HASH, has_timer, identity, is_collection_of, is_visible
@@ -69,7 +69,7 @@ def read_hash(store: Store, partition: int, key: bytes, *, names: Sequence[bytes
         return None
     found = {name: value for name in names or fields.cells if (value := fields.get(name)) is not None}
     held = Held(found, size=sum(map(len, found.values())))
-    if isinstance(fields, Fields):
+    if isinstance(fields, Unexpired):
         held.changes_at_ms = min([fields.expire_at_ms(name) or FOREVER for name in found], default=FOREVER)
     return held
 

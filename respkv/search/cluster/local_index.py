@@ -241,13 +241,13 @@ class LocalIndex:
             self._timers = [(at_ms, key) for key, at_ms in self._timer_of.items()]
             heapq.heapify(self._timers)
 
-    def has_expired_fields(self, now_ms: int) -> bool:
+    def has_expired_elements(self, now_ms: int) -> bool:
         return bool(self._timers) and self._timers[0][0] <= now_ms
 
     def note_expired_fields(self, now_ms: int) -> Generator[None, None, None]:
         """Note the hashes in which an indexed field has expired by `now_ms`, in slices."""
         count = 0
-        while self.has_expired_fields(now_ms):
+        while self.has_expired_elements(now_ms):
             at_ms, key = heapq.heappop(self._timers)
             if self._timer_of.get(key) == at_ms:
                 del self._timer_of[key]

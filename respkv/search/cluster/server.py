@@ -198,7 +198,7 @@ class IndexServer:
         """Wait until the index has read all changes that the store has now (rule 2)."""
         if self._has_unsent_changes() or self._local.store.feed.has_notes():
             yield Pause(self._turn.now)
-        if index.has_expired_fields(self._turn.wall_ms):
+        if index.has_expired_elements(self._turn.wall_ms):
             yield from self._slices.run(index.note_expired_fields(self._turn.wall_ms), give_up_at=give_up_at)
         noted_total = index.noted_total
         if index.has_read(noted_total):
