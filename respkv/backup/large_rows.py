@@ -8,8 +8,8 @@ root of the base (see `storage.paged_rows`), or an *outline*, which lists the *r
 
 File 0 is the file in which the outline was written: the scratch file, or a share. A cut numbers its shares from 1.
 
-Rule: The identity in an outline does not say when the fields of a hash expire, because that would need the order of all
-deadlines. So a hash can look visible although all its fields have expired. Only dumping it tells.
+Rule: The identity in an outline does not say when fields or members expire, because that would need the order of all
+deadlines. So a key can look visible although all its elements have expired. Only dumping it tells.
 """
 
 from __future__ import annotations

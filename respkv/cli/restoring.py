@@ -204,11 +204,16 @@ def _check_append_only(path: Path, file: files.File, *, is_snapshot_enough: bool
 
 
 def _count_keys(file: files.File) -> dict[int, int]:
-    """Return the number of keys in each database that has keys or indexes."""
+    """Return the number of keys in each database that has keys or indexes. Refuses a file that is too new."""
     counts: Counter[int] = Counter()
     for record in file.records():
         if isinstance(record, files.Entry | files.LongEntry | files.Index):
             counts[record.database] += not isinstance(record, files.Index)
+    if file.unknown_type is not None:
+        raise RefusedError(
+            f"nothing was written, because the file is too new: it has a record of the type {file.unknown_type} at "
+            f"byte {file.position}, whose length respkv cannot tell. Load it into its server, and use `respkv import`"
+        )
     return counts
 
 

@@ -25,7 +25,7 @@ from tests.support.leaders import Peer
 NOW_MS = 1_800_000_000_000
 LINES = {
     "list": ["RPUSH k {} {} x", "LPUSH k {}", "LPOP k", "LREM k 1 {}"],
-    "set": ["SADD k {} {} {}", "SREM k {}"],
+    "set": ["SADD k {} {} {}", "SREM k {}", "SPEXPIRE k 1{} MEMBERS 2 {} {}"],
     "zset": ["ZADD k {} m{}", "ZINCRBY k {} m{}", "ZADD k GT {} m{}", "ZPOPMIN k"],
     "hash": ["HSET k f{} {}", "HINCRBY k f{} {}", "HDEL k f{}", "HPEXPIRE k 1{} FIELDS 2 f{} f{}"],
     "stream": [

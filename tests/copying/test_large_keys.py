@@ -6,6 +6,7 @@ import os
 import signal
 import time
 from collections.abc import Callable
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -17,8 +18,8 @@ from respkv.cli import restoring
 from respkv.cli.copy_commands import TERMINAL
 from respkv.client import redis_node
 from respkv.client.connection import UnreachableError
-from respkv.copying import large_keys
-from respkv.copying.redis_source import Item, LongItem
+from respkv.copying import large_keys, redis_source
+from respkv.copying.redis_source import Item, KeyReader, LongItem
 from respkv.copying.redis_target import Bitmap, Writer
 from respkv.copying.tally import Tally
 from respkv.datatypes.dumps import dumped_string, restored
@@ -27,6 +28,7 @@ from respkv.datatypes.rdb.encoding import length, sealed
 from respkv.datatypes.rdb.listpacks import listpack
 from respkv.datatypes.types.consumer_groups import Group, Pending
 from respkv.datatypes.types.entry_ids import pack_id
+from respkv.errors import RefusedError
 from tests.simulation.scene import Scene
 from tests.support.simulated_node import SimulatedNode
 
@@ -40,6 +42,8 @@ LINES = {
     "zset": [f"ZADD k {number / 7} m{number}" for number in NUMBERS] + ["ZADD k -inf low"],
     "hash": [f"HSET k f{number} v" for number in NUMBERS]
     + [f"HPEXPIREAT k {LATE_MS + number} FIELDS 1 f{number}" for number in NUMBERS[::2]],
+    "expiring set": [f"SADD k m{number}" for number in NUMBERS]
+    + [f"SPEXPIREAT k {LATE_MS + number} MEMBERS 1 m{number}" for number in NUMBERS[::2]],
     "stream": [f"XADD k {number}-1 job {number}" for number in NUMBERS]
     + [
         *("XGROUP CREATE k busy 0", "XGROUP CREATE k idle 30", "XGROUP CREATECONSUMER k idle nobody"),
@@ -48,7 +52,7 @@ LINES = {
     ],
 }
 TIMEOUT = redis.ResponseError("TIMEOUT the write may have taken effect")
-WRITES = {b"RPUSH", b"SADD", b"ZADD", b"HSET", b"HSETEX", b"RESPKV"}
+WRITES = {b"RPUSH", b"SADD", b"SADDEX", b"ZADD", b"HSET", b"HSETEX", b"RESPKV"}
 
 
 class Target(SimulatedNode):
@@ -308,3 +312,33 @@ def test_the_time_that_writing_takes_is_not_added_to_a_relative_expiry(monkeypat
     target.at_third_piece = take_a_minute
     Writer(target, target.tally, TERMINAL, is_expiry_absolute=False).write([item])
     assert 0 < target.demand(b"PTTL", b"copy") <= 40_000
+
+
+@pytest.mark.parametrize("name", ["hash", "expiring set"])
+@pytest.mark.parametrize(
+    ("denied", "is_copied"), [("", True), ("-hpexpiretime -spexpiretime", True), ("-@read +sscan +hscan", False)]
+)
+def test_a_scanned_key_keeps_the_expiries_of_its_elements_or_is_named(
+    name: str, denied: str, monkeypatch: pytest.MonkeyPatch, *, is_copied: bool
+) -> None:
+    monkeypatch.setattr(redis_source, "READ_PIECE_BYTES", 500)
+    scene = Scene(nodes=1)
+    source, target = Target(scene), Target(scene, database=1)
+    source.fill(name)
+    expected = source.value_of(b"k")
+    rights = f"ACL SETUSER reader on >secret ~* +@all {denied} +type +memory +pexpiretime +hlen +scard"
+    assert source.ask(rights.encode().split(), [b"AUTH", b"reader", b"secret"]) == [b"OK", b"OK"]
+    failures = target.restore(KeyReader(source, target.tally, expiry=b"PEXPIRETIME").read_in_pieces(b"k"))
+    if is_copied:
+        assert (failures, target.value_of(b"k")) == ([], expected)
+        assert any(trip[0][0] == b"DUMP" for trip in source.trips[1:]) == bool(denied)
+    else:
+        assert ("pexpiretime" in failures[0], target.ask([b"EXISTS", b"k"])) == (True, [0])
+
+
+def test_a_file_that_is_too_new_is_refused_before_anything_is_written(tmp_path: Path) -> None:
+    target, path = Target(Scene(nodes=1)), tmp_path / "new.rdb"
+    path.write_bytes(b"".join(files.packed_file([files.packed_entry(b"a", 0, dumped_string(b"1")), b"\x63\x01k"])))
+    with pytest.raises(RefusedError, match="too new: it has a record of the type 99 at byte 14"):
+        restoring._restore_file(target, path, name="new.rdb", database=None, into=None, prepare=pytest.fail)
+    assert target.trips == []

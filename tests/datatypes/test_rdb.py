@@ -77,6 +77,11 @@ def test_files_of_all_versions_are_read(header: bytes, end: bytes) -> None:
         (b"REDIS0006", b"\x03\x01k\x02\x01x\xfd\x01y\x031.5", [b"k"]),
         (b"REDIS0013", b"\xf3\x01meta" + MODULE_FIELDS + b"\x00\x01k\x01v", [b"k", b"metadata of k"]),
         (b"VALKEY080", b"\xf3\x03job\x02\x01\x05\x07\x07", [b"some keys of the slots 1-5 7-7"]),
+        (b"REDIS0015", b"\xf2\x07\x02\x01f\x01g" + b"\x20\x01k\x07\x01v\xc0\x01" + b"\x1e\x01l\x02lp", [b"k", b"l"]),
+        (b"REDIS0015", b"\x21\x01k\x05", [b"k"]),
+        (b"REDIS0017", b"\x21\x01k\x05\x04bits" + b"\x24\x01l\x05", [b"k", b"l"]),
+        (b"REDIS0017", b"\xf1\x00\x01k\x01v", [b"k", b"the flag NO-EVICT of k"]),
+        (b"VALKEY081", b"\x17\x01k\x01\x04path\x01\x01f\x01v", [b"k"]),
     ],
 )
 def test_the_keys_behind_what_cannot_be_restored_are_found(header: bytes, record: bytes, names: list[bytes]) -> None:
@@ -92,6 +97,14 @@ def test_the_rest_of_a_file_is_named_if_the_end_of_a_record_is_unknown(record: b
     assert isinstance(rest, Omission)
     assert (first[0], rest.name) == (b"a", b"everything from byte 14 of %d on" % len(data))
     assert reason in rest.reason
+
+
+def test_both_forms_of_a_set_whose_members_expire_are_read_from_a_file() -> None:
+    first = (5000).to_bytes(8, "little")
+    packed = b"\x22\x01k" + first + encoding.string(listpack([b"x", 5000, b"y", 0]))
+    table = b"\x23\x01l" + first + b"\x02" + b"\x01\x01x" + b"\x00\x01y"
+    values = [restored(each.payload).elements for each in File(b"REDIS0017" + packed + table + END).records()]
+    assert [(sorted(value), value.expiries) for value in values] == [([b"x", b"y"], {b"x": 5000})] * 2
 
 
 def test_a_value_of_a_later_version_is_read() -> None:

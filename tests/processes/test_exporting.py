@@ -84,6 +84,9 @@ def test_large_keys_arrive_in_pieces_and_what_the_target_cannot_hold_is_named(
     for key, count in (("fields", 2), ("many-fields", 1500)):
         source.hset(key, mapping=dict.fromkeys(range(count), "value" * 5))
         source.hpexpireat(key, EXPIRY_MS, 1)
+    for key, count in (("members", 2), ("many-members", 1500), ("lasting-members", 1500)):
+        source.sadd(key, *[f"{number:030}" for number in range(count)])
+    ours.run("SELECT 1", *[f"SADDEX {key} PXAT {EXPIRY_MS} MEMBERS 1 m" for key in ("members", "many-members")])
     for offset in range(0, 1 << 20, 1 << 16):
         source.setbit("bits", offset + 30_000, 1)
     ours.run("SELECT 1", "JSON.SET document $ 1", "BF.ADD filter a", "FT.CREATE index SCHEMA n NUMERIC")
@@ -94,7 +97,9 @@ def test_large_keys_arrive_in_pieces_and_what_the_target_cannot_hold_is_named(
     assert "document: in database 1: the target cannot hold JSON documents" in said
     assert "filter: in database 1: the target cannot hold Bloom filters" in said
     assert "the search index index: in database 1: the target cannot hold search indexes" in said
-    assert said.count("not copied") == 3 + (program == "redis-7.2"), said
+    assert "members: in database 1: the target cannot hold sets whose members expire" in said
+    assert (target.exists("members", "many-members"), target.scard("lasting-members")) == (0, 1500)
+    assert said.count("not copied") == 4 + (program == "redis-7.2"), said
     for key in ("long", "ambiguous"):
         assert [each["message_id"] for each in target.xpending_range(key, "g", "-", "+", 9, "respkv:late")] == [b"1-0"]
         target.xack(key, "g", "1-0")
@@ -234,6 +239,7 @@ def test_both_sides_have_their_own_login(
 def test_another_cluster_gets_all_types_and_indexes(ours: Server, export: Export, tmp_path: Path) -> None:
     ours.run("JSON.SET document $ [1,2.5]", "BF.ADD filter a", "HSET h n 1", f"HPEXPIREAT h {EXPIRY_MS} FIELDS 1 n")
     ours.run("FT.CREATE numbers SCHEMA n NUMERIC", "FT.ALIASADD alias numbers", "SELECT 7", "SET seven 7")
+    ours.run(f"SADDEX s PXAT {EXPIRY_MS} MEMBERS 1 m")
     ours[7].rpush("long", *range(5000))
     with running_cluster(tmp_path, count=1, directives=("--ring-size", "16")) as other:
         theirs = Server(other[0].port)
@@ -243,6 +249,7 @@ def test_another_cluster_gets_all_types_and_indexes(ours: Server, export: Export
         assert (code, "warning" in said) == (0, False), said
         assert [theirs.run(line) for line in ("JSON.GET document", "BF.EXISTS filter a")] == [b"[1,2.5]", 1]
         assert (theirs.run("HPEXPIRETIME h FIELDS 1 n"), theirs.data(7)) == ([EXPIRY_MS], ours.data(7))
+        assert theirs.run("SPEXPIRETIME s MEMBERS 1 m") == [EXPIRY_MS]
         wait_until("the index is built", lambda: other[0].ask("FT.SEARCH", "alias", "*", "NOCONTENT") == [1, b"h"])
 
 

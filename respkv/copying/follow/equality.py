@@ -1,6 +1,6 @@
 """Decides whether a key of the source and its copy are equal. Each server encodes its payloads differently.
 
-Differences that only time causes are ignored: keys and fields about to expire, and when a consumer was last seen.
+Differences that only time causes are ignored: keys and elements about to expire, and when a consumer was last seen.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ def _compared_of_stream(cell: tuple[bytes, ...]) -> tuple[bytes, ...]:
 
 
 def content_of(payload: bytes, *, now_ms: int) -> object:
-    """Return a form of the value that can be compared. None stands for a hash whose fields are all about to expire."""
+    """Return a form of the value that can be compared. None stands for one whose elements are all about to expire."""
     kind, value = restored(payload)
     if isinstance(value, Stream):
         return _content_of_stream(value)

@@ -38,8 +38,8 @@ from respkv.errors import ClientError, RefusedError
 
 LARGE_BYTES: Final = 64 << 10
 READERS_MAX: Final = 64
-ENDING_FIELDS_MAX: Final = 100
-"""A longer hash that only the cluster has counts as a difference, even if all its fields are about to expire."""
+ENDING_ELEMENTS_MAX: Final = 100
+"""A longer hash or set that only the cluster has counts as a difference, even if all of it is about to expire."""
 STREAMS_MAX: Final = 200_000
 """The most names of streams that are remembered. With more streams, the switchover needs a pass over all keys."""
 
@@ -174,10 +174,14 @@ class Mirror:
                 continue
             times = zip(batch, self._ask_cluster(b"PTTL", batch), strict=True)
             lasting = [name for name, left in times if not _is_expiry_equal(None, left, began)]
-            # A hash has no expiry, but ends with its last field.
-            lengths = zip(lasting, self._ask_cluster(b"HLEN", lasting), strict=True)
-            hashes = [name for name, length in lengths if isinstance(length, int) and length <= ENDING_FIELDS_MAX]
-            payloads = zip(hashes, self._ask_cluster(b"DUMP", hashes), strict=True)
+            # A hash or a set without an expiry still ends with its last element.
+            short = [
+                name
+                for measure in (b"HLEN", b"SCARD")
+                for name, length in zip(lasting, self._ask_cluster(measure, lasting), strict=True)
+                if isinstance(length, int) and length <= ENDING_ELEMENTS_MAX
+            ]
+            payloads = zip(short, self._ask_cluster(b"DUMP", short), strict=True)
             ending = {name for name, payload in payloads if payload is None or _has_no_content(payload)}
             yield from (name for name in lasting if name not in ending)
 

@@ -18,9 +18,9 @@ from typing import Final, NamedTuple
 from respkv.datatypes.rdb import encoding
 from respkv.datatypes.rdb.layouts import (
     NUMBER,
-    REDIS_VALUES,
     VALKEY_VALUES,
     Layout,
+    RedisLayouts,
     counted,
     fixed,
     module_name,
@@ -40,6 +40,8 @@ _WITH_CHECKSUM: Final = 5
 _CHECKSUM_BYTES: Final = 8
 _CHECKSUM_PIECE_BYTES: Final = 1 << 20
 
+_NO_EVICTION = 241
+_HASH_TEMPLATE = 242
 _KEY_METADATA = 243
 _SLOT_IMPORT = 243
 """Valkey uses the opcode of Redis's key metadata for slot imports."""
@@ -246,7 +248,10 @@ class File:
         self._whole_bytes_max = whole_bytes_max
         self._release = release
         self._is_valkey = bool(header[2])
+        self._version = version
         self.position = len(HEADER)
+        self.unknown_type: int | None = None
+        """The type or opcode at which `records` has stopped, because its layout is unknown."""
         self._aliases: list[bytes] = []
         self.linearizable: set[int] = set()
         """The databases that were linearizable, as far as the file has been read."""
@@ -286,8 +291,10 @@ class File:
             yield self._rest("the file is damaged there")
 
     def _records(self) -> Iterator[Record]:
-        values = VALKEY_VALUES if self._is_valkey else REDIS_VALUES
-        database, expire_at_ms, has_metadata, is_bitmap = 0, 0, False, False
+        layouts = RedisLayouts(self._version)
+        values = VALKEY_VALUES if self._is_valkey else layouts.values
+        database, expire_at_ms, is_bitmap = 0, 0, False
+        extras: dict[bytes, str] = {}  # What the next key has that cannot be restored, and why.
         reader = encoding.FileReader(self._data, self.position, self._release)
         while True:
             kind = reader.byte()
@@ -297,17 +304,16 @@ class File:
                     yield Entry(key, expire_at_ms, value, database, is_bitmap)
                 else:
                     yield LongEntry(key, expire_at_ms, value, database, is_bitmap)
-                if has_metadata:
-                    yield Omission(b"metadata of " + key, "it belongs to a module that respkv lacks")
-                expire_at_ms, has_metadata, is_bitmap = 0, False, False
+                for what, reason in extras.items():
+                    yield Omission(what + b" of " + key, reason)
+                expire_at_ms, extras, is_bitmap = 0, {}, False
             elif kind in {_EXPIRES_AT_MS, _EXPIRES_AT_S}:
                 size, unit_ms = (8, 1) if kind == _EXPIRES_AT_MS else (4, 1000)
                 expire_at_ms = max(unit_ms * int.from_bytes(reader.take(size), "little", signed=size == 8), 1)
             elif kind == _DATABASE:
                 database = reader.length()
-            elif kind == _KEY_METADATA and not self._is_valkey:
-                counted(fixed(4), skip_module_data)(reader)
-                has_metadata = True
+            elif kind in {_NO_EVICTION, _HASH_TEMPLATE, _KEY_METADATA} and not self._is_valkey:
+                extras |= _record_of_redis(kind, reader, layouts)
             elif kind in {_LIBRARY, _MODULE_DATA, _SLOT_IMPORT}:
                 yield from self._other_record(kind, reader)
             elif kind in _SKIPPED:
@@ -317,9 +323,8 @@ class File:
                 is_bitmap |= name == _BITMAP
                 yield from self._fact(name, reader)
             elif kind != _END:
-                yield self._rest(
-                    f"respkv does not know where a record of the type {kind} ends. `respkv import` does not need to"
-                )
+                self.unknown_type = kind
+                yield self._rest(f"respkv does not know where a record of the type {kind} ends")
                 return
             elif reader.position == self._end:
                 return
@@ -366,6 +371,17 @@ class File:
 
     def _rest(self, reason: str) -> Omission:
         return Omission(b"everything from byte %d of %d on" % (self.position, len(self._data)), reason)
+
+
+def _record_of_redis(kind: int, reader: encoding.Reader, layouts: RedisLayouts) -> dict[bytes, str]:
+    """Read a record that Valkey lacks. Returns what the next key loses with it, and why."""
+    if kind == _HASH_TEMPLATE:
+        layouts.read_template(reader)
+        return {}
+    if kind == _NO_EVICTION:
+        return {b"the flag NO-EVICT": "respkv has no BLESS"}
+    counted(fixed(4), skip_module_data)(reader)
+    return {b"metadata": "it belongs to a module that respkv lacks"}
 
 
 def _facts_of_redis(data: bytes) -> dict[bytes, bytes]:
