@@ -64,6 +64,7 @@ sentinel|pending-scripts sentinel|primaries sentinel|primary sentinel|remove sen
 sentinel|sentinels sentinel|set sentinel|simulate-failure sentinel|slaves slaveof swapdb sync trimslots vadd vcard vdim
 vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim xackdel xcfgset xdelex xidmprecord xnack
 """
+_OF_MEMBERS = "saddex sexpire sexpireat sexpiretime spersist spexpire spexpireat spexpiretime spttl sttl"
 _OF_BUILT_IN_MODULES = """
 bf.add bf.card bf.debug bf.exists bf.info bf.insert bf.loadchunk bf.madd bf.mexists bf.reserve bf.scandump
 ft._aliasaddifnx ft._aliasdelifx ft._alterifnx ft._createifnx ft._dropifx ft._dropindexifx ft._list ft.add ft.aggregate
@@ -78,12 +79,14 @@ json.type
 
 FORMAT_3_COMMANDS: Final = frozenset(_FORMAT_3.split())
 """What respkv had when format 3 was its newest. Such nodes refuse rules about other commands. Never add to it."""
-KNOWN_COMMANDS: Final = FORMAT_3_COMMANDS | frozenset(_FURTHER.split()) | frozenset(_OF_BUILT_IN_MODULES.split())
+KNOWN_COMMANDS: Final = FORMAT_3_COMMANDS | frozenset(f"{_FURTHER} {_OF_MEMBERS} {_OF_BUILT_IN_MODULES}".split())
 """With those of Redis 7.0, Redis 8.8, Valkey 9.1 and Sentinel. Each command of respkv has to be here."""
 AFTER_FORMAT_6: Final = frozenset({"json.debug|help", "json.debug|memory", "respkv|moment", "respkv|piece"})
 """The known commands about which nodes of format 6 refuse a rule."""
 AFTER_FORMAT_7: Final = frozenset({"respkv|hot", "respkv|large", "respkv|late"})
 """The known commands about which nodes of format 7 and earlier refuse a rule."""
+AFTER_FORMAT_8: Final = frozenset(_OF_MEMBERS.split())
+"""The known commands about which nodes of format 8 and earlier refuse a rule."""
 KNOWN_CONTAINERS: Final = frozenset(name.partition("|")[0] for name in KNOWN_COMMANDS if "|" in name)
 """The known commands that have subcommands."""
 FURTHER_CATEGORIES: Final = ("array", "json", "search", "timeseries", "bloom", "cuckoo", "cms", "topk", "tdigest")

@@ -57,6 +57,13 @@ def test_rules_about_the_newest_subcommands_are_hidden_from_nodes_of_format_7() 
     assert b"~rule7:-respkv|moment resetkeys ~rule8:+@all" in user.rights()
 
 
+@pytest.mark.parametrize("rule", ["-saddex", "+sttl|key"])
+def test_rules_about_the_expiry_of_members_are_hidden_from_nodes_of_format_8(rule: str) -> None:
+    user = user_with(f"on ~a +@write {rule}")
+    assert read_user(user.name, user.rules()) == user
+    assert [each for each in user.rights().decode().split() if rule in each] == [f"~rule9:{rule}"]
+
+
 def test_a_typo_that_an_earlier_release_has_stored_locks_nobody_out() -> None:
     def stored(*rules: str) -> bytes:
         wrapped = " ".join(f"~rule:{rule}" for rule in ("+@all", *rules))

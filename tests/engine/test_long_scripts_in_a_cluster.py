@@ -48,6 +48,8 @@ WRITES = [
         "HSETEX @h KEEPTTL FIELDS 1 {m} {n}",
     ),
     "HSETEX @h PXAT 400000000000{n} FIELDS 1 {m} {n}",
+    *("SPEXPIREAT @s 400000000000{n} MEMBERS 3 a b {m}", "SPERSIST @s MEMBERS 1 {m}"),
+    *("SADDEX @s KEEPTTL MEMBERS 1 {m}", "SADDEX @s PXAT 400000000000{n} MEMBERS 1 {m}"),
 ]
 RENAMES = ["RENAME @{key} @{other}", "COPY @{key} @{other} REPLACE", "PEXPIREAT @{key} 1", "ZINCRBY @z 0.1 {m}"]
 READS = [
@@ -57,6 +59,7 @@ READS = [
     *(f"TYPE @{name}" for name in NAMES),
     "XREADGROUP GROUP g c STREAMS @x >",
     "HPEXPIRETIME @h FIELDS 8 a b c d e f g h",
+    "SPEXPIRETIME @s MEMBERS 8 a b c d e f g h",
 ]
 
 

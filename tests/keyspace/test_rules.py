@@ -31,6 +31,9 @@ RPUSH l 3 1 2 4 5 6 7 8 9; LPUSH l 0; LPUSHX l 10; RPUSHX l 11; LINSERT l BEFORE
 SORT l STORE sorted; LPOP l; RPOP l; LMOVE l m LEFT RIGHT; RPOPLPUSH l m; LMPOP 1 m LEFT; LTRIM l 0 6
 BLPOP l 1; BRPOP l 1; BLMOVE l m LEFT LEFT 1; BRPOPLPUSH l m 1; BLMPOP 1 1 m RIGHT
 SADD s a b c; SREM s c; SMOVE s t a; SUNIONSTORE u s t; SINTERSTORE v u t; SDIFFSTORE v u t; SPOP s
+SADDEX w EX 900 MEMBERS 3 a b c; SEXPIRE w 950 MEMBERS 1 a; SPEXPIRE w 990000 GT MEMBERS 1 a; SPERSIST w MEMBERS 1 b
+SEXPIREAT w {LATE} MEMBERS 1 c; SPEXPIREAT w {LATE}000 MEMBERS 1 a; SADD w a; SMOVE w t c; SUNIONSTORE u w t; COPY w ww
+SADDEX w PX 4000 MEMBERS 2 d e
 ZADD z 1 a 2 b 3 c 4 d 5 e 6 f 7 g 8 h 9 i 10 j 11 k; ZADD z GT CH 0 a 2.5 b; ZINCRBY z 0.5 c; ZREM z d
 ZUNIONSTORE y 1 z; ZINTERSTORE y 2 z y; ZRANGESTORE x z 0 1; ZDIFFSTORE y 2 z x; ZPOPMIN z; ZPOPMAX z; ZMPOP 1 z MIN
 BZPOPMIN z 1; BZPOPMAX z 1; BZMPOP 1 1 z MAX; ZREMRANGEBYRANK z 0 0; ZREMRANGEBYSCORE z 6 6; ZREMRANGEBYLEX x - +
@@ -47,7 +50,7 @@ JSON.ARRTRIM j $.a 1 2; JSON.CLEAR j $.o.y; JSON.DEL j $.m; JSON.FORGET k $[0]; 
 BF.RESERVE f 0.01 2; BF.ADD f a; BF.MADD f a b c; BF.INSERT filter CAPACITY 10 ITEMS a d; COPY f copied
 BF.LOADCHUNK loaded CHUNK 0; BF.LOADCHUNK loaded CHUNK 1
 INCR old; HSET fields f 1 g 2; SADD members a; PEXPIRE old 4000; HPEXPIRE fields 4000 FIELDS 1 f; PEXPIRE members 4000
-RUN; INCR old; HINCRBY fields f 5; SADD members b
+RUN; INCR old; HINCRBY fields f 5; SADD members b; SADD w d; SINTERSTORE v w ww
 RESTORE restored 0 PAYLOAD; RESPKV PIECE e stream 0123456789abcdef FIELDS_OF_ENTRY
 """
 COMMAND_LINES = [line.encode().split() for line in LINES.replace("\n", ";").split(";") if line]
@@ -61,7 +64,7 @@ READS = {
     b"string": ["GET %s"],
     b"hash": ["HGETALL %s", "HTTL %s FIELDS 3 f g k"],
     b"list": ["LRANGE %s 0 -1"],
-    b"set": ["SORT_RO %s ALPHA"],
+    b"set": ["SORT_RO %s ALPHA", "STTL %s MEMBERS 5 a b c d e"],
     b"zset": ["ZRANGE %s 0 -1 WITHSCORES"],
     b"stream": ["XRANGE %s - +", "XPENDING %s g", "XINFO GROUPS %s"],
     b"ReJSON-RL": ["JSON.GET %s"],
@@ -85,6 +88,8 @@ def state(reader, key):
     found = [reader.ask((line % key.decode()).encode().split())[0] for line in READS[kind]]
     if kind == b"hash":
         found = [dict(zip(found[0][::2], found[0][1::2], strict=True)), [min(each, 1) for each in found[1]]]
+    elif kind == b"set":
+        found[1] = [min(each, 1) for each in found[1]]
     return kind, ttl >= 0, repr(found) if kind == b"stream" else found
 
 

@@ -6,8 +6,8 @@ import itertools
 
 import pytest
 
-from respkv.config.command_names import KNOWN_COMMANDS
-from tests.upgrades.releases import FORMAT_2, FORMAT_6, FORMAT_7
+from respkv.config.command_names import AFTER_FORMAT_8, KNOWN_COMMANDS
+from tests.upgrades.releases import FORMAT_2, FORMAT_6, FORMAT_7, FORMAT_8
 from tools.cluster.harness import running_cluster, wait_until
 from tools.cluster.wire import is_error
 
@@ -61,3 +61,20 @@ def test_no_user_is_limited_to_databases_while_an_earlier_node_would_not_enforce
         cluster.start()
         assert is_error(present.ask("ACL", "SETUSER", "team", "on", ">p", "db=1"), "ERR a user with `db=`")
         assert [node.ask("ACL", "USERS") for node in cluster.nodes] == [[b"default"]] * 2
+
+
+def test_a_node_of_format_8_refuses_expiring_members_and_accepts_users_with_rules_about_them(tmp_path, release):
+    with running_cluster(tmp_path, count=2, directives=["--request-timeout", "15000"], start=False) as cluster:
+        present, earlier = cluster.nodes
+        earlier.entry = [*release(FORMAT_8), "server"]
+        cluster.start()
+        replies = [present.ask("SADDEX", f"k{number}", "EX", 100, "MEMBERS", 1, "a") for number in range(12)]
+        assert {str(reply).partition(",")[0] for reply in replies} == {
+            "ERR the expiry of members needs format 9",
+            "ERR this node does not know the command that was passed on to it",
+        }
+        rules = [f"-{name}" for name in sorted(AFTER_FORMAT_8)]
+        assert present.ask("ACL", "SETUSER", "app", "on", ">p", "~*", "+@all", "-save", *rules) == b"OK"
+        assert b" -saddex " in present.ask("ACL", "LIST")[0]
+        assert earlier.ask("ACL", "DRYRUN", "app", "GET", "k") == b"OK"
+        assert b"no permissions" in earlier.ask("ACL", "DRYRUN", "app", "SAVE")

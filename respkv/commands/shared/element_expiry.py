@@ -304,9 +304,8 @@ def run_write(db: Keyspace, words: list[bytes], family: Family) -> bytes:
         names = existing(held, list(values))
         if family.has_values:
             _publish(db, key, [family.written] if len(held) else ["new", family.written])
-        elif not names:
-            return ZERO
-        _delete(db, key, family, held, names=names)
+        if names or family.has_values:
+            _delete(db, key, family, held, names=names)
         return ONE
     if at_ms is not None:
         db.features.check(expiring.FEATURES[kind.code])

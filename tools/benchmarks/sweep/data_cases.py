@@ -93,6 +93,7 @@ LISTS = [
     Case("LREM a:list 1 new<i>", before="LINSERT a:list BEFORE m<mid> new<i>"),
 ]
 
+MEMBER = "MEMBERS 1 m<i>"
 SETS = [
     *each("SCARD a:set", "SISMEMBER a:set m<i>", "SMISMEMBER a:set m1 m<mid>", "SMEMBERS a:set"),
     *each("SRANDMEMBER a:set", "SSCAN a:set 0"),
@@ -103,6 +104,12 @@ SETS = [
     *each("SUNION a:set b:set", "SINTER a:set b:set", "SDIFF a:set b:set", "SINTERCARD 2 a:set b:set"),
     *(Storing(f"{name}STORE b:out<i> a:set b:set") for name in ["SUNION", "SINTER", "SDIFF"]),
     *(Case(f"{name} b:few a:set", variant="of three members") for name in ["SINTER", "SDIFF"]),
+    *each(f"SEXPIRE a:online 9000<u> {MEMBER}", f"SPEXPIRE a:online 9000000<u> {MEMBER}", like="HEXPIRE"),
+    Case(f"SEXPIREAT a:online 400000<i>000 {MEMBER}", like="HEXPIREAT"),
+    Case(f"SPEXPIREAT a:online 400000<i>000000 {MEMBER}", like="HPEXPIREAT"),
+    Case(f"SADDEX a:online EX 9000<u> {MEMBER}", like="HSETEX"),
+    *(Case(f"S{name} a:online {MEMBER}", like=f"H{name}") for name in ["TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME"]),
+    Case(f"SPERSIST a:online {MEMBER}", after=f"SEXPIRE a:online 9000 {MEMBER}", like="HPERSIST"),
 ]
 
 Lowest = partial(Case, before="ZADD a:zset -1<i> new<i>")

@@ -60,6 +60,12 @@ def _expiring_fields(key: str, size: int) -> Iterator[Command]:
         yield from _batches(["HSETEX", key, "EX", 86400, "FIELDS", len(numbers)], lambda at: [f"m{at}", 1], numbers)
 
 
+def _expiring_members(key: str, size: int) -> Iterator[Command]:
+    for start in range(0, size, BATCH_LEN):
+        numbers = range(start, min(size, start + BATCH_LEN))
+        yield from _batches(["SADDEX", key, "EX", 86400, "MEMBERS", len(numbers)], _member, numbers)
+
+
 def _stream(key: str, size: int) -> Iterator[Command]:
     """All entries are pending for the consumer `c` of the group `g`."""
     script = "for id = ARGV[1], ARGV[2] do redis.call('XADD', KEYS[1], id .. '-0', 'f', 'v') end"
@@ -105,6 +111,7 @@ KEYS: dict[str, Writer] = {
     "a:set": _set,
     "b:set": _set,
     "a:pool": _set,
+    "a:online": _expiring_members,
     "b:few": _one("SADD", "m1", "m2", "other"),
     "a:zset": _sorted_set,
     "b:zset": _sorted_set,
