@@ -90,6 +90,31 @@ def test_events_are_those_of_redis(tmp_path: Path) -> None:
             assert our_listener.take() == expected, words
 
 
+FOR_SETS = {b"FIELDS": b"MEMBERS", b"Fields": b"Members", b"field": b"member", b"FNX": b"MNX", b"fxx": b"mxx"}
+
+
+def for_sets(text: bytes) -> bytes:
+    for old, new in FOR_SETS.items():
+        text = text.replace(old, new)
+    return text.replace(b"'h", b"'s")
+
+
+def test_the_commands_for_members_have_the_same_replies_and_errors() -> None:
+    """No packaged Redis has them yet, so they are compared with those for fields."""
+    rng, hashes, sets = random.Random(1), Leader(), Leader()
+    lines = [line for line in WRITES if "EXPIRE" in line or "PERSIST" in line]
+    lines += [f"{name} key names" for name in ("HTTL", "HPTTL", "HEXPIRETIME", "HPEXPIRETIME")]
+    for leader in (hashes, sets):
+        leader("SET", "string", "v")
+    for line in rng.choices(lines, k=1000):
+        key, name = rng.choice("ab"), rng.choice("xyz")
+        assert hashes("HSETNX", key, name, 1) == sets("SADD", key, name)
+        command, *words = filled(rng, line)
+        words = [word.replace(b"fields", b"FIELDS") for word in words]
+        if len(words) >= (5 if "EXPIRE" in line and "TIME" not in line else 4):
+            assert sets(b"S" + command[1:], *map(for_sets, words)) == for_sets(hashes(command, *words)), words
+
+
 @pytest.mark.parametrize("count", [3, 600], ids=["small", "large"])
 def test_values_with_expiries_go_to_and_from_other_servers(stock_newer: Path, count: int) -> None:
     leader, names = Leader(), [b"f%d" % number for number in range(count)]

@@ -2,21 +2,16 @@
 
 from __future__ import annotations
 
-import random
-
 import pytest
 
 from respkv.commands.shared.elements import sifted
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.sets import SET_KIND
 from respkv.datatypes.types.unexpired import UnexpiredCells
-from tests.commands.test_hash_fields import WRITES, filled
 from tests.support.beside_redis import decoded
 from tests.support.database_clients import messages
 from tests.support.harness import World
 from tests.support.keyspace_alone import Leader
-
-FOR_SETS = {b"FIELDS": b"MEMBERS", b"Fields": b"Members", b"field": b"member", b"FNX": b"MNX", b"fxx": b"mxx"}
 
 
 def ask(leader: Leader, line: str) -> object:
@@ -26,28 +21,6 @@ def ask(leader: Leader, line: str) -> object:
 def check(leader: Leader, *steps: tuple[str, object]) -> None:
     assert [(line, ask(leader, line)) for line, _ in steps] == list(steps)
     leader.end_turn()
-
-
-def for_sets(text: bytes) -> bytes:
-    for old, new in FOR_SETS.items():
-        text = text.replace(old, new)
-    return text.replace(b"'h", b"'s")
-
-
-def test_expiry_commands_have_the_replies_and_errors_of_those_for_fields() -> None:
-    """Those are compared with Redis."""
-    rng, hashes, sets = random.Random(1), Leader(), Leader()
-    lines = [line for line in WRITES if "EXPIRE" in line or "PERSIST" in line]
-    lines += [f"{name} key names" for name in ("HTTL", "HPTTL", "HEXPIRETIME", "HPEXPIRETIME")]
-    for leader in (hashes, sets):
-        leader("SET", "string", "v")
-    for line in rng.choices(lines, k=1000):
-        key, name = rng.choice("ab"), rng.choice("xyz")
-        assert hashes("HSETNX", key, name, 1) == sets("SADD", key, name)
-        command, *words = filled(rng, line)
-        words = [word.replace(b"fields", b"FIELDS") for word in words]
-        if len(words) >= (5 if "EXPIRE" in line and "TIME" not in line else 4):
-            assert sets(b"S" + command[1:], *map(for_sets, words)) == for_sets(hashes(command, *words)), words
 
 
 def test_saddex() -> None:
