@@ -19,7 +19,7 @@ A seed decides everything, so each failure can be repeated.
 `feed_copy`   a copy of each store that follows its feed of changes, and is compared after every turn
 `promises`    checks of what clients were told
 `elements`    checks of the elements of sets, hashes, sorted sets and lists
-`field_deadlines`  checks of the times at which the fields of hashes expire
+`field_deadlines`  checks of the times at which the fields of hashes and the members of sets expire
 `caches`      checks of a database that evicts keys
 `groups`      checks of consumer groups
 `pipelines`   seeds with `--pipelines`: their clients, and the checks of program order
@@ -50,6 +50,7 @@ Mixed seeds:
 `ledgers`         scripts and transactions with several writes, and the check that none runs halfway
 `unique_keys`     commands of several steps and changes of kind, and the check that "nothing was done" is true
 `range_removals`  clients that remove ranges of sorted sets in slices, and the checks of what is left
+`expiring_sets`   clients that add, combine and move members that expire while a replica is down, and the checks
 `intersections`   clients that combine sets of different leaders while these are written, and the checks
 `trimmed_sets`    clients that cut sorted sets to their best members beside a second leader, and the checks
 `filters`         clients of Bloom filters, and the check that no item is lost

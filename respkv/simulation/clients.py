@@ -179,7 +179,8 @@ class Connection:
                 effects.note(Feature.SHARDS, request.replied)
         if in_shards and request.is_prolonged and world.scripts_between(request.invoked, request.replied):
             effects.note(Feature.LONG_SCRIPTS, request.replied, in_shards=True)
-        if request.words[0] == b"HSETEX" or (request.words[0] == b"HPEXPIRE" and request.reply == [1]):
+        name = request.words[0]
+        if name in {b"HSETEX", b"SADDEX"} or (name in {b"HPEXPIRE", b"SPEXPIRE"} and request.reply == [1]):
             effects.note(Feature.FIELD_EXPIRY, request.replied, in_shards=in_shards)
 
     def hang_up(self, *, process_died: bool = False, power_lost: bool = False) -> None:

@@ -62,7 +62,8 @@ def note_reads(world: World, snapshot: Snapshot) -> None:
         if key[:1] == b"m" and name in {b"HINCRBY", b"ZINCRBY"}:
             reads[request.prefix, key] = [b"HGET" if name == b"HINCRBY" else b"ZSCORE", key, b"n"]
         elif key[:1] in READS and key[1:].isdigit():
-            reads[request.prefix, key] = READS[key[:1]].replace(b"%k", key).split()
+            pattern = READS[b"t" if world.scenario.is_expiring_set(key) else key[:1]]
+            reads[request.prefix, key] = pattern.replace(b"%k", key).split()
     for (prefix, _), words in reads.items():
         history.cut_reads.append(
             snapshot.read(words, database=database_of(prefix), prefix=prefix, is_fresh=is_fresh(world, snapshot))

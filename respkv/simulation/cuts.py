@@ -110,6 +110,8 @@ def _reply_to(name: bytes, arguments: list[bytes], elements: Any) -> object:
             reply = [word for pair in elements.items() for word in pair]
         case b"HGET":
             reply = elements.get(arguments[0])
+        case b"SMISMEMBER":
+            reply = [int(member in elements) for member in arguments]
         case b"HMGET":
             reply = [elements.get(field) for field in arguments]
         case b"ZSCORE":

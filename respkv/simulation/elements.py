@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
+from respkv.databases import shown
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.types import hyperloglog
 from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID
@@ -35,6 +36,7 @@ STRING_FAMILIES: Final = frozenset((b"i", b"j", b"d"))
 Names = Callable[[list[bytes]], list[bytes]]
 ADDING: Final[dict[bytes, Names]] = {
     b"SADD": lambda words: words,
+    b"SADDEX": lambda words: words[-1:],
     b"HSET": lambda words: words[::2],
     b"HSETEX": lambda words: words[-2:-1],
     b"HINCRBY": lambda words: words[:1],
@@ -52,11 +54,14 @@ REMOVING: Final = frozenset((b"SREM", b"HDEL", b"HGETDEL", b"ZREM", b"LREM"))
 POPPING: Final = frozenset((b"SPOP", b"ZPOPMIN", b"LPOP", b"RPOP"))
 CLEARING: Final = frozenset((b"DEL", b"GETDEL", b"SET", b"XTRIM"))
 READING: Final = frozenset((b"SMEMBERS", b"HKEYS", b"ZRANGE", b"LRANGE", b"XRANGE"))
+GIVING_TTL: Final = frozenset((b"HSETEX", b"HPEXPIRE", b"HGETEX", b"SADDEX", b"SPEXPIRE"))
+PERSISTING: Final = frozenset((b"HPERSIST", b"SPERSIST"))
 
 
-def field_ttl_s(words: list[bytes]) -> float:
-    """Return the time to live that a command with the word FIELDS gives."""
-    return NEVER if words[0] == b"HPERSIST" else int(words[words.index(b"FIELDS") - 1]) / 1000
+def element_ttl(words: list[bytes]) -> tuple[bytes, float]:
+    """Return the field or member whose expiry a command changes, and its time to live in seconds."""
+    at = words.index(b"FIELDS" if b"FIELDS" in words else b"MEMBERS")
+    return words[at + 2], NEVER if words[0] in PERSISTING else int(words[at - 1]) / 1000
 
 
 @dataclass(slots=True)
@@ -84,9 +89,9 @@ class Story:
     def note(self, request: Request, *, slack_s: float, is_healthy: bool = False) -> None:
         command, key, *words = request.words
         is_done, reply = request.outcome is Outcome.DONE, request.reply
-        if command in {b"HSETEX", b"HPEXPIRE", b"HGETEX"} and request.outcome is not Outcome.REFUSED:
-            delay_s = max(field_ttl_s(request.words) - slack_s, 0.0)
-            self.removals.append(Removal(request, words[words.index(b"FIELDS") + 2], delay_s=delay_s))
+        if command in GIVING_TTL and request.outcome is not Outcome.REFUSED:
+            timed, ttl_s = element_ttl(request.words)
+            self.removals.append(Removal(request, timed, delay_s=max(ttl_s - slack_s, 0.0)))
         if command in ADDING:
             self.added |= dict.fromkeys(ADDING[command](words), request)
         elif command == b"GET" or (command == b"GETDEL" and is_done):
@@ -189,7 +194,8 @@ def final_names(world: World, key: bytes) -> list[bytes]:
     """Return the elements that are there once everything is merged, those of lists and streams in their order."""
     record = newest_record(world, key)
     collection = open_record(record)
-    part = collection.parts.get(FAMILIES[family_of(key)]) if is_visible(record, world.last_wall_ms()) else None
+    kind = SET if world.scenario.is_expiring_set(shown(key)) else FAMILIES[family_of(key)]
+    part = collection.parts.get(kind) if is_visible(record, world.last_wall_ms()) else None
     if part is None:
         return []
     if collection.has_deadlines():

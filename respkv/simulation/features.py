@@ -16,7 +16,7 @@ These are the effects that count:
 - long scripts: a script runs in a thread. A quarter of the ordinary commands are then sent inside a short or a long
   script.
 - large collections: a collection with several sections changes its size.
-- field expiry: a field gets a deadline.
+- field expiry: a field or a member gets a deadline.
 - Bloom filters: an item is added.
 - JSON documents: a document is changed.
 - search indexes: a query is answered.
@@ -54,7 +54,7 @@ class Feature(enum.StrEnum):
     NOTIFICATIONS = "notifications"  # A subscriber gets an event.
     LONG_SCRIPTS = "long scripts"  # A script runs in a thread.
     LARGE_COLLECTIONS = "large collections"  # A collection with several sections changes its size.
-    FIELD_EXPIRY = "field expiry"  # A field gets a deadline.
+    FIELD_EXPIRY = "field expiry"  # A field or a member gets a deadline.
     FILTERS = "filters"  # Items are added to a Bloom filter.
     DOCUMENTS = "documents"  # A JSON document is changed.
     INDEXES = "indexes"  # A query is answered.

@@ -1,5 +1,6 @@
-"""Checks of hashes whose fields expire. Each field is added once, and `elements` checks that it is not lost early.
+"""Checks of hashes and sets whose elements expire. A member counts as a field here.
 
+Each field is added once, and `elements` checks that it is not lost early.
 The checks compare each read of a field with the expiry times that requests have set, or may have set.
 
 Rule 1: a field is not read after the latest time that any request may have given it, unless it may have none.
@@ -12,12 +13,12 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from respkv.simulation.elements import Story, field_ttl_s, final_names, stories
+from respkv.simulation.elements import GIVING_TTL, PERSISTING, Story, element_ttl, final_names, stories
 from respkv.simulation.history import END, EXPIRING, NEVER, Outcome, Request, family_of
 from respkv.simulation.promises import SAME_MOMENT_S, is_done_before, is_excused, is_fresh
 from respkv.simulation.world import World
 
-TIMING: Final = frozenset((b"HSETEX", b"HPEXPIRE", b"HGETEX", b"HPERSIST"))
+TIMING: Final = GIVING_TTL | PERSISTING
 
 
 class Deadline(NamedTuple):
@@ -36,12 +37,14 @@ def _deadlines(world: World, slack_s: float) -> dict[tuple[bytes, bytes], list[D
         words, is_done = request.words, request.outcome is Outcome.DONE
         if words[0] not in TIMING or request.outcome is Outcome.REFUSED or request.reply in ([-2], [-1], [None]):
             continue
-        ttl_s = field_ttl_s(words)
+        if not words[1].startswith(b"f"):
+            continue
+        name, ttl_s = element_ttl(words)
         by_s = request.replied + ttl_s + slack_s if is_done else NEVER
         deadline = Deadline(
             request, request.invoked + ttl_s - slack_s, by_s, is_done and not is_excused(world, request)
         )
-        found[request.stored(words[1]), words[words.index(b"FIELDS") + 2]].append(deadline)
+        found[request.stored(words[1]), name].append(deadline)
     return found
 
 

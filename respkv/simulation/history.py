@@ -10,7 +10,7 @@ Keys belong to families, named by their first letter, because each command promi
 `b` pairs of accounts, between which scripts and transactions move amounts. Their names are like `{b1}1` and `{b1}2`,
     or `b1:1` and `b1:2` in a database that is together
 `t` sets, `h` hashes, `z` sorted sets and `l` lists, whose elements are added once
-`f` hashes like these, whose fields expire
+`f` hashes and sets like these, whose elements expire
 `g` streams with a consumer group
 `v` leader boards: the member `high` is only written with ZADD GT, and `low` with LT
 `i` bitmaps, `j` HyperLogLogs and `d` counters that GETDEL collects. They are checked like sets: their elements are

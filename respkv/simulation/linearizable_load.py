@@ -141,7 +141,9 @@ class LinearizableLoad:
         is_sharded = world.scenario.is_sharded(database)
         self.prefix = SHARDED if is_sharded else linearizable_prefix(database)
         self._workload = (
-            ShardedWorkload(self.rng, world.scenario) if is_sharded else LinearizableWorkload(self.rng, database)
+            ShardedWorkload(self.rng, world.scenario)
+            if is_sharded
+            else LinearizableWorkload(self.rng, world.scenario, database)
         )
         self._clients: list[_Client] = []
         groups = self._workload.groups

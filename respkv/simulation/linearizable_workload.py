@@ -13,8 +13,10 @@ from typing import Any
 
 from xxhash import xxh3_64_hexdigest
 
+from respkv import formats
 from respkv.simulation.linearizability import Operation
 from respkv.simulation.one_redis import Script, Words
+from respkv.simulation.scenario import Scenario
 
 Packet = list[list[bytes]]
 Call = Callable[..., Any]
@@ -82,7 +84,13 @@ FAMILIES = {
     "DEL k, DEL k, PEXPIRE k 50",
 }
 """The patterns of each family."""
-READS = frozenset((b"GET", b"MGET", b"HMGET", b"HGETALL", b"SMEMBERS", b"ZRANGE", b"LRANGE", b"XRANGE"))
+MEMBERS = (
+    "SMISMEMBER y f g, SMISMEMBER y f g, SADDEX y MNX PX 20|100|400 MEMBERS 1 f|g, SADDEX y KEEPTTL MEMBERS 1 f|g, "
+    "SADDEX y PX 100|400 MEMBERS 1 f|g, SPEXPIRE y 50|300 MEMBERS 1 f|g, SADDEX y MXX PX 300 MEMBERS 1 f|g, "
+    "SPERSIST|SPTTL y MEMBERS 1 f|g, GET a"
+)
+"""The patterns of the family "fields" in runs in which its key is a set."""
+READS = frozenset((b"GET", b"MGET", b"HMGET", b"SMISMEMBER", b"HGETALL", b"SMEMBERS", b"ZRANGE", b"LRANGE", b"XRANGE"))
 BLOCKING = frozenset((b"BLPOP", b"BRPOP", b"BLMOVE", b"BZPOPMIN"))
 KEYS = b"a b c d owner fence e m1 m2 p h s t z l q r x k".split()
 RECENT_LEN = 4
@@ -91,7 +99,7 @@ RECENT_LEN = 4
 class LinearizableWorkload:
     """Draws the commands of one run."""
 
-    def __init__(self, rng: random.Random, database: int, *, wanted: Sequence[str] = ()) -> None:
+    def __init__(self, rng: random.Random, scenario: Scenario, database: int, *, wanted: Sequence[str] = ()) -> None:
         """`wanted` names families that the run has to use."""
         self._rng = rng
         self.groups = {b"": database}
@@ -99,7 +107,9 @@ class LinearizableWorkload:
         self.scripts = SCRIPTS
         drawn = rng.sample(sorted(FAMILIES), rng.choice((1, 2, 2, 3)))
         families = dict.fromkeys([*wanted, *drawn[bool(wanted) :]])
-        self._patterns = [pattern.encode().split() for name in families for pattern in FAMILIES[name].split(", ")]
+        has_set = formats.MEMBER_EXPIRY.is_in(scenario.first_format) and scenario.seed % 2 == 0
+        texts = FAMILIES | {"fields": MEMBERS} if has_set else FAMILIES
+        self._patterns = [pattern.encode().split() for name in families for pattern in texts[name].split(", ")]
         self._keys = [key for key in KEYS if any(key in pattern for pattern in self._patterns)]
         self._number = 0
         self._recent = deque([b"v0"], maxlen=RECENT_LEN)

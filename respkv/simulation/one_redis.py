@@ -172,7 +172,7 @@ def keys_of(words: Words, scripts: Mapping[bytes, Script]) -> Words:
         return [*words[3 : 3 + int(words[2])], *scripts[words[1]].undeclared]
     if name == b"MSETEX":
         return words[2 : 2 + 2 * int(words[1]) : 2]
-    if name in _ON_FIELDS:
+    if name in _ON_FIELDS or name in _ON_MEMBERS:
         return [_field_key(words[1], field) for field in _EXPIRING_FIELDS]
     return words[_COMMANDS[name].keys]
 
@@ -483,7 +483,7 @@ def _eval(run: Run, script: bytes, count: bytes, *words: bytes) -> object:
     return run.scripts[script].run(run.call, words[: int(count)], words[int(count) :])
 
 
-# --- Hashes whose fields expire. Each field is a string of its own, and a command names one of them.
+# --- Hashes and sets whose elements expire. Each element is a string of its own, and a command names one of them.
 
 _EXPIRING_FIELDS: Final = (b"f", b"g")
 
@@ -494,7 +494,7 @@ def _field_key(key: bytes, field: bytes) -> bytes:
 
 def _hsetex(run: Run, key: bytes, *words: bytes) -> object:
     *options, _, _, field, value = words
-    conditions = {b"FNX": b"NX", b"FXX": b"XX"}
+    conditions = {b"FNX": b"NX", b"FXX": b"XX", b"MNX": b"NX", b"MXX": b"XX"}
     return int(_set(run, _field_key(key, field), value, *(conditions.get(word, word) for word in options)) == OK)
 
 
@@ -517,6 +517,11 @@ _ON_FIELDS: Final[dict[bytes, Callable[..., object]]] = {
     b"HPTTL": lambda run, key, *words: [_pttl(run, _field_key(key, words[-1]))],
     b"HGETDEL": lambda run, key, *words: [_getdel(run, _field_key(key, words[-1]))],
     b"HMGET": lambda run, key, *fields: _mget(run, *(_field_key(key, field) for field in fields)),
+}
+_ON_MEMBERS: Final[dict[bytes, Callable[..., object]]] = {
+    b"SADDEX": lambda run, key, *words: _hsetex(run, key, *words, b"1"),
+    b"SMISMEMBER": lambda run, key, *members: [_exists(run, _field_key(key, member)) for member in members],
+    **{b"S" + name: _ON_FIELDS[b"H" + name] for name in (b"PERSIST", b"PEXPIRE", b"PTTL")},
 }
 
 
@@ -556,7 +561,7 @@ _COMMANDS: Final = {
     b"HINCRBY": _Command(_hincrby),
     b"HGETALL": _Command(_hgetall),
     b"HLEN": _Command(partial(_length, kind="hash")),
-    **{name: _Command(run) for name, run in _ON_FIELDS.items()},
+    **{name: _Command(run) for name, run in (_ON_FIELDS | _ON_MEMBERS).items()},
     b"SADD": _Command(_sadd),
     b"SREM": _Command(partial(_remove, kind="set")),
     b"SISMEMBER": _Command(lambda run, key, name: int(name in _members(run, key))),

@@ -279,6 +279,14 @@ class Scenario:
             return SHARDED
         return linearizable_prefix(database) if database == self.linearizable else self.prefix(database)
 
+    @property
+    def members_expire(self) -> bool:
+        return self.fields and formats.MEMBER_EXPIRY.is_in(self.first_format)
+
+    def is_expiring_set(self, key: bytes) -> bool:
+        """Return whether a key, as clients name it, is a set of the family `f`. The others of that are hashes."""
+        return self.members_expire and key.startswith(b"f") and (self.seed + key[-1]) % 2 == 0
+
     def is_sharded(self, database: int) -> bool:
         """Return whether a database has shards for the whole run."""
         return bool(self.shards) and database == self.linearizable == 0

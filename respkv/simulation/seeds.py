@@ -358,7 +358,7 @@ def _with_collectors(scenario: Scenario, rng: random.Random) -> Scenario:
 
 
 def _with_fields(scenario: Scenario, rng: random.Random) -> Scenario:
-    """Let fields of hashes expire, unless the format is too old for that."""
+    """Let fields of hashes and members of sets expire, unless the format is too old for that."""
     return replace(scenario, fields=formats.FIELD_EXPIRY.is_in(scenario.first_format))
 
 

@@ -53,7 +53,7 @@ class ShardedWorkload(LinearizableWorkload):
         wanted = [rng.choice(COLLECTIONS)] * (Feature.LARGE_COLLECTIONS in scenario.features) + [
             "fields"
         ] * scenario.fields
-        super().__init__(rng, 0, wanted=wanted)
+        super().__init__(rng, scenario, 0, wanted=wanted)
         shards = scenario.shards
         near, far = rng.sample(range(shards), 2) if shards > 1 else (0, 0)
         names = (b"{%d}" % number for number in itertools.count(rng.randrange(1000)))

@@ -21,6 +21,7 @@ from respkv.simulation.clients import GIVE_UP_S, Client, Connection, Reader, una
 from respkv.simulation.documents import Documents
 from respkv.simulation.edits import Edits
 from respkv.simulation.encounters import Encounters
+from respkv.simulation.expiring_sets import ExpiringSets
 from respkv.simulation.faults import Faults
 from respkv.simulation.features import Feature
 from respkv.simulation.filters import Filters
@@ -92,6 +93,7 @@ class ShortRun:
             self._beside += [subscribers, UniqueKeys(world, self._fork(), subscribers)]
             self._beside += [Filters(world), Documents(world), TopKeys(world), RangeRemovals(world)]
             self._beside += [TrimmedSets(world), Intersections(world)]
+        self._beside.append(ExpiringSets(world))
         self._backups = backups
         self._beside.append(backups)
         world.network.on_wide_frame = self._on_wide_frame

@@ -17,6 +17,7 @@ from respkv.simulation import caches, copies, cut_promises, elements, field_dead
 from respkv.simulation.backups import Backups
 from respkv.simulation.clients import Client, Reader, unanswered
 from respkv.simulation.encounters import Encounters
+from respkv.simulation.expiring_sets import ExpiringSets
 from respkv.simulation.faults import Faults
 from respkv.simulation.features import Encounter, Pair
 from respkv.simulation.forgetting import Forgetting
@@ -205,6 +206,8 @@ def _play(world: World, load: LinearizableLoad | None, backups: Backups) -> list
     faults = Faults(world, random.Random(world.rng.random()))
     faults.start()
     backups.start(scenario.load_s + FORGETTING_S * scenario.forgets)
+    sets = ExpiringSets(world)
+    sets.start(scenario.load_s)
     world.grow()
     forgetting = Forgetting(world, random.Random(f"forgetting {scenario.seed}"))
     if scenario.forgets:
@@ -217,7 +220,7 @@ def _play(world: World, load: LinearizableLoad | None, backups: Backups) -> list
     for client in clients:
         client.stop()
     world.trace.note("the load ends")
-    world.wait(lambda: next(iter(unanswered(clients) + backups.unanswered()), ""), DRAIN_S)
+    world.wait(lambda: next(iter(unanswered(clients) + backups.unanswered() + sets.unanswered()), ""), DRAIN_S)
     if unrest := world.wait(world.unrest, REST_S):
         return [f"not at rest {REST_S} s after everything was healed: {unrest}"]
     schedule.run_until(schedule.now + ROUTES_S)
@@ -231,7 +234,8 @@ def _play(world: World, load: LinearizableLoad | None, backups: Backups) -> list
     # Wait again: a tombstone that is removed right now is still on some of the replicas.
     if unrest := world.wait(world.unrest, REST_S):
         return [f"not at rest {REST_S} s after the last value expired: {unrest}"]
-    return [*unanswered(clients), *_check_at_rest(world, backups), *forgetting.check(), *check_sections(world)]
+    found = [*unanswered(clients), *sets.unanswered(), *_check_at_rest(world, backups)]
+    return [*found, *forgetting.check(), *sets.check(), *check_sections(world)]
 
 
 def _wait_for_exchanges(world: World) -> str:

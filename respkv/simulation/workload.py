@@ -92,6 +92,14 @@ FIELDS = (
     b"HGETDEL %k FIELDS 1 %o",
     *[b"HKEYS %k"] * 4,
 )
+MEMBERS = (
+    *[b"SADDEX %k PX 100|1000|3000|100000 MEMBERS 1 %e"] * 4,
+    *[b"SADD %k %e"] * 2,
+    *[b"SPEXPIRE %k 100|1000|100000 MEMBERS 1 %o"] * 3,
+    b"SPERSIST %k MEMBERS 1 %o",
+    b"SREM %k %o",
+    *[b"SMEMBERS %k"] * 4,
+)
 STRINGS_OF_ELEMENTS = {
     "bitmaps": ("i", b"SETBIT %k %n 1", [b"GET %k"]),
     "hyperloglogs": ("j", b"PFADD %k %e", [b"GET %k"]),
@@ -316,7 +324,9 @@ class Workload:
         return self._fill(self._rng.choice(QUEUE), b"lq")
 
     def _field(self) -> list[bytes]:
-        return self._one_of(ENDING if self._rng.random() < RARE else FIELDS, "f")
+        ends, key = self._rng.random() < RARE, self._key("f")
+        patterns = ENDING if ends else MEMBERS if self._scenario.is_expiring_set(key) else FIELDS
+        return self._fill(self._rng.choice(patterns), key)
 
     def _string_of_elements(self, family: str, adding: bytes, reading: list[bytes]) -> list[bytes]:
         rng, key = self._rng, self._key(family)

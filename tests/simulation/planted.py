@@ -60,8 +60,8 @@ from tests.repair.rebuilding import test_absences, test_copied_directories, test
 from tests.search.cluster import test_commands as queries
 from tests.search.cluster import test_faults as query_faults
 from tests.search.cluster import test_returns as query_returns
+from tests.simulation import test_expiring_sets, test_rare_orders
 from tests.simulation import test_operator_seeds as operator
-from tests.simulation import test_rare_orders
 from tests.simulation.bug import BUGS, Bug
 from tests.simulation.bugs import (
     access,
@@ -178,6 +178,11 @@ SCENES: dict[str, Callable[[], None]] = {
     "evicted key returns": partial(test_caches.test_an_evicted_key_does_not_return_with_a_replica_that_was_away, "cut"),
     "exchange gives, never takes": test_anti_entropy.test_only_keys_that_hints_did_not_repair_are_exchanged,
     "deadline covers unseen values": test_field_expiry.test_the_table_of_cuts_holds_inside_a_region,
+    "members share the deadlines of fields": partial(
+        test_expiring_sets.test_a_set_that_hides_a_hash_keeps_its_deadline, 0
+    ),
+    "added member renews its old deadline": test_expiring_sets.test_adding_a_member_again_does_not_undo_its_extension,
+    "bulk removal bypasses deadlines": test_expiring_sets.test_a_replica_counts_rightly_after_a_large_removal,
     "expired fields not decided": test_field_expiry.test_a_leader_with_a_slower_clock_does_not_see_expired_fields_again,
     "expired fields overtake far writes": test_field_expiry.test_removing_expired_fields_waits_for_far_writes,
     "expired value repaired": partial(test_shortcuts.test_reads_of_an_expired_key_do_not_end_it_again, 3, "GET k", {}),

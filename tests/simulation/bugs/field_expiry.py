@@ -1,13 +1,15 @@
-"""Planted bugs in the expiry of the fields of hashes."""
+"""Planted bugs in the expiry of the fields of hashes and the members of sets."""
 
 from __future__ import annotations
 
 from respkv.datatypes.elements.cells import entries_of
+from respkv.datatypes.kinds.hidden import DeadlineKind
 from respkv.datatypes.types import deadlines
+from respkv.datatypes.types.deadlines import FIELD_DEADLINES, Members, Times
 from respkv.datatypes.types.unexpired import Unexpired
 from respkv.keyspace.endings import Endings
 from respkv.leader.runner import CommandRunner
-from respkv.versions.records import FOREVER
+from respkv.versions.records import FOREVER, HASH, SET
 from tests.simulation.bug import Patch, bug
 
 
@@ -43,3 +45,37 @@ def expired_fields_overtake_far_writes() -> list[Patch]:
 def expired_fields_not_decided() -> list[Patch]:
     """The leader of a linearizable database only hides them."""
     return [(CommandRunner, "_delete_expired_elements", lambda self, job: True)]
+
+
+@bug("members share the deadlines of fields")
+def members_share_the_deadlines_of_fields() -> list[Patch]:
+    """Both types have the same hidden type. In a key that is both, it belongs to the hash."""
+
+    def link(self, parts):
+        if self.code in parts:
+            parts[self.code].link(parts.get(HASH, parts.get(SET)))
+
+    return [(deadlines, "DEADLINES_OF", dict.fromkeys((HASH, SET), FIELD_DEADLINES)), (DeadlineKind, "link", link)]
+
+
+@bug("added member renews its old deadline")
+def added_member_renews_its_old_deadline() -> list[Patch]:
+    """SADD writes a new version of a member that expires, with the deadline that its leader knows."""
+
+    def add_member(self, name):
+        is_new = name not in self.cells
+        self.rewrite(name, b"")
+        return is_new
+
+    return [(Unexpired, "add_member", add_member)]
+
+
+@bug("bulk removal bypasses deadlines")
+def bulk_removal_bypasses_deadlines() -> list[Patch]:
+    """A replica removes many members at once, and leaves them in the order of expiries."""
+    remove = Times.remove
+    return [
+        (Members, "remove_listed", lambda self, gone, at: self.cells.remove_listed(gone, at)),
+        # Their deadlines then look stale. Removing them from that empty order would raise at once.
+        (Times, "remove", lambda self, member: self.count and remove(self, member)),
+    ]

@@ -1,0 +1,52 @@
+"""Scenes for the rules that keep the deadlines of members right when a set has two leaders, or a new one."""
+
+from __future__ import annotations
+
+import pytest
+
+from respkv.datatypes.elements import sections
+from respkv.simulation.expiring_sets import EARLY_MS, LATE_MS
+from tests.simulation.scene import Scene
+
+
+def play_across_a_cut(scene: Scene, first: str, second: str) -> list[object]:
+    """Send one command to each of two regions while they are cut off, and return the replies after the merge."""
+    scene.cut(*scene.around("us"))
+    replies = scene.ask(0, first)
+    scene.run(0.2)
+    replies += scene.ask(1, second)
+    scene.mend(*scene.around("us"))
+    scene.run(2)
+    scene.wait_for_rest()
+    return replies
+
+
+@pytest.mark.parametrize("hash_at", [0, 1])
+def test_a_set_that_hides_a_hash_keeps_its_deadline(hash_at: int) -> None:
+    scene = Scene(regions="eu us")
+    lines = [f"SADDEX k PXAT {EARLY_MS} MEMBERS 1 name"]
+    lines.insert(hash_at, f"HSETEX k PXAT {LATE_MS} FIELDS 1 name 1")
+    assert play_across_a_cut(scene, *lines) == [1, 1]
+    assert [scene.ask(index, "SPEXPIRETIME k MEMBERS 1 name") for index in (0, 1)] == [[[EARLY_MS]]] * 2
+
+
+def test_adding_a_member_again_does_not_undo_its_extension() -> None:
+    scene = Scene(regions="eu us")
+    scene.ask(0, f"SADDEX k PXAT {EARLY_MS} MEMBERS 1 m")
+    scene.run(2)
+    assert play_across_a_cut(scene, f"SPEXPIREAT k {LATE_MS} MEMBERS 1 m", "SADD k m") == [[1], 0]
+    assert [scene.ask(index, "SPEXPIRETIME k MEMBERS 1 m") for index in (0, 1)] == [[[LATE_MS]]] * 2
+
+
+def test_a_replica_counts_rightly_after_a_large_removal() -> None:
+    scene = Scene(nodes=3)
+    key, count = scene.key_of(primary=0), sections.CELLS_MAX + 1
+    names = " ".join(f"m{number}" for number in range(count))
+    scene.ask(0, f"SADD {key} plain", f"SADDEX {key} EX 5 MEMBERS {count + 1} brief {names}")
+    scene.run(0.5)
+    assert scene.ask(0, f"SREM {key} {names}") == [count]
+    scene.run(0.5)
+    scene.process(0).kill()
+    scene.run(6)
+    assert scene.ask(1, f"SCARD {key}", f"SMEMBERS {key}") == [1, [b"plain"]]
+    assert scene.world.trace.problems == []
