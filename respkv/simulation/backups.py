@@ -105,7 +105,7 @@ class Backups(Programs):
         # The backup makes all logs reach beyond that moment.
         snapshots = [self.back_up(self.rng.choice(world.gateways()))]
         if archive is not None:
-            if (restored := archive.restore(moment, began=began)) is None:
+            if (restored := archive.restore(moment, began=began)) is None or restored.cut.missing:
                 # The moment can come from the faster clock of a node that has left, and takes no part in a backup.
                 world.schedule.run_until(world.schedule.now + world.skew_s())
                 self.back_up(self.rng.choice(world.gateways()))
