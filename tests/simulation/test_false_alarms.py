@@ -162,14 +162,12 @@ def test_the_checks_allow_that_earlier_writes_die_with_the_only_machine_of_their
     assert promises.may_be_lost(world, write) == may_lose
 
 
-@pytest.mark.parametrize(
-    ("sent_s", "was_agreed", "expected"), [(3, True, {"200", "202"}), (3, False, {"200"}), (1, True, {"200"})]
-)
-def test_a_command_may_outlast_a_rollout_only_if_the_members_had_agreed_on_the_line(sent_s, was_agreed, expected):
+@pytest.mark.parametrize(("sent_s", "expected"), [(3, {"200", "202"}), (1, {"200"})])
+def test_a_command_may_outlast_a_rollout_only_if_it_came_after_its_start(sent_s, expected):
     edits = Edits(World(Scenario(seed=1, nodes=3, directives={"edit-quorum": "majority"})), random.Random(1))
     edits._changes["max-siblings"] = [
         _Change("202", began=sent_s, ended=sent_s + 0.1),
-        _Change("200", began=2, ended=7, readers_count=3, saved="202", was_agreed=was_agreed),
+        _Change("200", began=2, ended=7, readers_count=3, saved="202"),
     ]
     assert edits._possible_values("max-siblings") == expected
 
