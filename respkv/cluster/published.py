@@ -109,8 +109,11 @@ MEMORY_EXCEEDED = "memory_exceeded"
 UNFINISHED = "unfinished"
 """WORD,WORD,...: the changes that wait for another step. Those of its links are `secret`, `tls` and `renewal`. `hold`
 stands for `hold-format`. `dbN` and `shards=COUNT` are the linearizable databases and the shards that its file asks for
-and the ring lacks. `cross-slot` means that scripts of its clients have recently got -CROSSSLOT. Readers ignore words
-that they do not know. Missing as long as there never was one."""
+and the ring lacks. `cross-slot` means that scripts of its clients have recently got -CROSSSLOT. `sender-stopped`
+means that its reports to the change streams fail, and `old-backlog` that they are late. Readers ignore words that they
+do not know. Missing as long as there never was one."""
+SENDER_STOPPED = "sender-stopped"
+OLD_BACKLOG = "old-backlog"
 CROSS_SLOT = "cross-slot"
 HOLD = "hold"
 PROTECTION = "protection"

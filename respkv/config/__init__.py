@@ -3,6 +3,7 @@
 `directive` has the kinds of directives. `directives` declares and documents them all.
 `database_directives` has those of single databases. `legacy` has those of earlier releases.
 `archive_url` checks the URL of an archive. `ports` reads the ports that have one mode.
+`change_streams` reads and checks the directives of change streams.
 `command_names` lists the commands that a configuration may name.
 `redis_directives` says of each directive of Redis whether it works, has no meaning here, or is refused.
 `settings` holds their values on a node, `changes` is CONFIG SET, and `checks` finds impossible combinations.

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from respkv.config import change_streams
 from respkv.config.checks import combination_problems, culprit, replicas_problem
 from respkv.config.directive import AnyDirective, InvalidArgumentError
 from respkv.config.directives import ACCEPTED, lookup
@@ -56,6 +57,8 @@ def stage(settings: Settings, pairs: Sequence[tuple[bytes, bytes]], *, members: 
     given = [directive.name for directive, _, _ in chosen]
     if trial.fit_peer_queue(given=given):
         given.append("peer-queue-limit")
+    if moved := change_streams.move_problem(before=settings, after=trial):
+        raise refusal(change_streams.HOME, moved)
     # A ring that has shrunk can make quorums impossible. Unrelated changes stay possible then.
     earlier = _problems(settings, members=members)
     for problem in _problems(trial, members=members):
@@ -70,7 +73,7 @@ def stage(settings: Settings, pairs: Sequence[tuple[bytes, bytes]], *, members: 
 
 def _problems(settings: Settings, *, members: int | None) -> list[str]:
     problems = [*combination_problems(settings, members=members), replicas_problem(settings, members=members)]
-    return [problem for problem in problems if problem]
+    return [problem for problem in (*problems, change_streams.problem_of(settings)) if problem]
 
 
 def refusal(name: str, reason: str) -> WrongValueError:

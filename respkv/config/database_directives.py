@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from respkv.config.directive import Choice, DatabaseDirective, Memory, PerDatabase, Quorum
+from respkv.config.directive import Choice, DatabaseDirective, Memory, PerDatabase, Quorum, Text
 from respkv.config.eviction import EVICTION_POLICIES
 
 AVAILABLE, LINEARIZABLE = "available", "linearizable"
@@ -42,6 +42,9 @@ class Databases:
     """Among which keys a connection's commands take effect in order. Unset is `full`: the whole database, or each hash
     tag if it is distributed. With `key`, that holds only for each key, and pipelines that mix GET and SET are several
     times faster. That suits caches. A linearizable database always keeps the full order."""
+    change_stream = PerDatabase(Text(""))
+    """A pattern, such as `*` or `cart:*`. The names of matching keys that change are added to the stream `changes:N` in
+    change-stream-database, where consumer groups read them."""
 
 
 PER_DATABASE: tuple[PerDatabase[Any], ...] = tuple(

@@ -25,6 +25,8 @@ REFUSAL_SHARE: Final = 4
 REFUSAL_BYTES_MIN: Final = 32 << 20
 HINTS_SHARE: Final = 4
 HINTS_BYTES_MIN: Final = 8 << 20
+BACKLOG_SHARE: Final = 8
+BACKLOG_BYTES_MAX: Final = 32 << 20
 
 
 def resident_bytes_max(*, maxmemory: int, table_cache_size: int, rows_count: int) -> int:
@@ -56,6 +58,11 @@ def hold_margin_bytes(maxmemory: int) -> int:
 def refusal_margin_bytes(maxmemory: int) -> int:
     """Return by how much records may exceed their limit before writes are refused."""
     return max(maxmemory // REFUSAL_SHARE, REFUSAL_BYTES_MIN)
+
+
+def backlog_bytes_max(maxmemory: int) -> int:
+    """Return how much memory the names may take that wait for their change streams."""
+    return min(maxmemory // BACKLOG_SHARE or BACKLOG_BYTES_MAX, BACKLOG_BYTES_MAX)
 
 
 def hints_memory_bytes_max(maxmemory: int) -> int:

@@ -3,6 +3,7 @@
     clock   b"c" | the hybrid clock at the end of the turn (u64) | the wall time in unix ms (u64)
     state   b"s" | `NodeState` in msgpack
     flush   b"f" | a byte for each database, which is 1 if the node now begins to delete its keys one by one
+    backlog b"b" | `BacklogNote` in msgpack: what the node still has to tell its change streams
 
 Notes have the kind LOG_CONFIRMED, whose other records have 8 bytes. All earlier releases take a longer body for the
 number of an unknown checkpoint and ignore it, so notes need no new format number.
@@ -26,6 +27,7 @@ _CLOCK: Final = struct.Struct(">cQQ")
 _CLOCK_TAG: Final = b"c"
 _STATE_TAG: Final = b"s"
 _FLUSH_TAG: Final = b"f"
+_BACKLOG_TAG: Final = b"b"
 _CONFIRMATION_BYTES: Final = 8
 
 
@@ -47,6 +49,25 @@ class NodeState(msgspec.Struct, frozen=True):
     """Why the records of this node must not be used, or empty."""
 
 
+class Changes(msgspec.Struct):
+    """What has changed in the databases that have change streams."""
+
+    names: dict[int, list[bytes]] = {}
+    """By database, the keys as clients name them."""
+    rescans: list[int] = []
+    """The databases of which any key may have changed."""
+
+
+class BacklogNote(msgspec.Struct, frozen=True):
+    """The changes that are not in their streams yet (see `node.upkeep.change_streams`)."""
+
+    changes: Changes = msgspec.field(default_factory=Changes)
+    patterns: dict[int, bytes] = {}
+    flush_stamps: dict[int, bytes] = {}
+    """The pattern and the last flush of each database that the changes cover."""
+
+
+_decode_backlog: Final = msgspec.msgpack.Decoder(BacklogNote).decode
 _decode_state: Final = msgspec.msgpack.Decoder(NodeState).decode
 
 
@@ -74,6 +95,15 @@ def state_note(state: NodeState) -> tuple[int, bytes]:
 
 def flush_note(database: int) -> tuple[int, bytes]:
     return LOG_CONFIRMED, _FLUSH_TAG + bytes([each == database for each in range(DATABASES)])
+
+
+def backlog_note(note: BacklogNote) -> tuple[int, bytes]:
+    return LOG_CONFIRMED, _BACKLOG_TAG + msgspec.msgpack.encode(note)
+
+
+def backlog_in(kind: int, body: bytes) -> BacklogNote | None:
+    """Return what a backlog note says, or None for any other record. Raises the errors of msgspec."""
+    return _decode_backlog(body[len(_BACKLOG_TAG) :]) if is_note(kind, body) and body.startswith(_BACKLOG_TAG) else None
 
 
 def is_note(kind: int, body: bytes) -> bool:

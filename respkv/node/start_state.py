@@ -13,6 +13,7 @@ from respkv.config.founders import MemberAddress
 from respkv.config.last_start import LastStart
 from respkv.config.settings import Settings
 from respkv.config.shared_config import SharedConfig
+from respkv.moments.notes import BacklogNote
 from respkv.placement.ring import Ring
 from respkv.storage.hints import HintBook
 from respkv.storage.store import Store
@@ -42,5 +43,8 @@ class StartState:
     """What INFO shows of the process."""
     directory_format: int = formats.BASE
     newest_format: int = formats.NEWEST
+    backlog_note: BacklogNote = field(default_factory=BacklogNote)
+    logged_keys: list[bytes] = field(default_factory=list)
+    """What the log says about change streams (see `Restoration`)."""
     conf_lines: ConfLines = field(default_factory=ConfLines)
     last_start: LastStart = field(default_factory=LastStart)

@@ -552,7 +552,7 @@ def for_caller(client: Client | None, *, is_write: bool) -> list[bytes]:
     """Return the words that stand before a script or a transaction if its commands have to be checked where it runs."""
     if client is None or not client.is_restricted:
         return []
-    return [AS_WRITER if is_write else AS_READER, b"%b %b" % (client.user.name, client.user.rights())]
+    return [AS_WRITER if is_write else AS_READER, client.user.as_caller()]
 
 
 def with_rights(client: Client | None, command: Command, words: list[bytes]) -> tuple[Command, list[bytes]]:

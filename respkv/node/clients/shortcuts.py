@@ -20,6 +20,7 @@ from respkv.coordinator.route_table import RouteTable
 from respkv.databases import begins_with_any, database_of, is_linearizable, shown, stored
 from respkv.engine.client import Client
 from respkv.engine.context import Context
+from respkv.engine.database_rules import EVERY_DATABASE
 from respkv.engine.modes import PortMode
 from respkv.engine.spec import Command, Queued
 from respkv.engine.users import User
@@ -64,6 +65,9 @@ class Rights:
     def __init__(self, user: User) -> None:
         self._user = user
         self._databases: frozenset[int] | None = user.selectors[0].databases
+        """The databases in which the prefixes decide. None stands for all."""
+        if user.barred_streams:
+            self._databases = (EVERY_DATABASE if self._databases is None else self._databases) - {user.streams_database}
         self._prefixes: dict[Command, list[bytes]] = {}
 
     def allow(self, command: Command, words: list[bytes], keys: list[bytes]) -> bool:

@@ -8,5 +8,6 @@
 `caches`       keeps databases within their limits; `eviction` chooses and deletes keys for it.
 `expiry`       drops expired values; `sweep_pace` paces its search of the tables.
 `flush`        drops what FLUSHALL removed.
+`change_streams` reports the keys that change. `backlog` keeps their names, and `change_collector` appends them.
 `cron`         publishes figures about the node once a second; `refused_scripts` notices -CROSSSLOT for it.
 """

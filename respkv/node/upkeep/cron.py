@@ -21,6 +21,7 @@ from respkv.engine.latencies import estimate_untimed
 from respkv.engine.table import all_entries
 from respkv.leader.waking import Waking
 from respkv.metrics import NodeStatistics, SlowEvents
+from respkv.node.upkeep.change_streams import LATE_S, ChangeStreams
 from respkv.node.upkeep.refused_scripts import RefusedScripts
 from respkv.node.upkeep.table_survey import TableSurvey
 from respkv.search.cluster.indexing import Indexing
@@ -55,7 +56,7 @@ def _stored_bytes(store: Store) -> int:
 class Cron:
     """Does what is due once a second."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         local: LocalNode,
         *,
@@ -66,6 +67,7 @@ class Cron:
         waking: Waking,
         indexing: Indexing,
         survey: TableSurvey,
+        change_streams: ChangeStreams,
         announce: Callable[[], None],
         is_redundant: Callable[[], bool],
     ) -> None:
@@ -90,7 +92,7 @@ class Cron:
         self._background = local.background
         self._waking = waking
         self._indexing = indexing
-        self._survey = survey
+        self._survey, self._change_streams = survey, change_streams
         self._announce = announce
         self._is_redundant = is_redundant
         self._coordinator = coordinator
@@ -189,6 +191,10 @@ class Cron:
         words = [of_links, published.HOLD if self._settings.hold_format else "", *self._cluster.unmet_consistency()]
         if self._refused_scripts.are_recent(self._turn.now) and self._cluster.is_spread:
             words.append(published.CROSS_SLOT)
+        if self._change_streams.stalled_s() >= LATE_S:
+            words.append(published.SENDER_STOPPED)
+        elif self._change_streams.backlog.age_s(self._turn.now) >= LATE_S:
+            words.append(published.OLD_BACKLOG)
         text, membership = ",".join(filter(None, words)), self._membership
         if text != (membership.application_value(self._me, published.UNFINISHED) or ""):
             membership.publish(published.UNFINISHED, text)

@@ -150,6 +150,11 @@ class Persistence:
         due = min(self._pack_at if self._is_packing else math.inf, self._unloading.next_due())
         return min(due, self._load_queue.next_due())
 
+    def log_note(self, note: tuple[int, bytes]) -> None:
+        """Log a note that each freeze causes again. It must not count as a reason for the next freeze."""
+        self._turn.log.append(note)
+        self._log_bytes -= _size([note])
+
     def depart(self, out: Departures) -> None:
         turn = self._turn
         if self._must_log:

@@ -13,6 +13,7 @@ from typing import Final
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
 from respkv.metrics import NodeStatistics
+from respkv.node.upkeep.backlog import Backlog
 from respkv.storage import store_unloading
 from respkv.storage.hints import HintBook
 from respkv.storage.store import Store
@@ -43,13 +44,15 @@ PATIENCE_S: Final = 0.1
 class RecordsLimit:
     """What is left of `maxmemory` for `Store.used_bytes`, which is mostly records and indexes.
 
-    The rest holds hints, the timetables of keys that expire or wait to be reaped, and the filters of the tables.
+    The rest holds hints, the backlog of change streams, the timetables of keys that expire or wait to be reaped, and
+    the filters of the tables.
     """
 
     def __init__(self, store: Store, *, hints: HintBook, settings: Settings) -> None:
         self._store = store
         self._hints = hints
         self._settings = settings
+        self._backlog = Backlog()
         self._tables_bytes = 0
         self._timed_count = 0
         self._count_at = 0.0
@@ -61,6 +64,9 @@ class RecordsLimit:
             self._timed_count = sum(map(len, counts.volatile)) + sum(map(len, counts.reapable))
             self._count_at = now + COUNT_INTERVAL_S
 
+    def count_backlog(self, backlog: Backlog) -> None:
+        self._backlog = backlog
+
     def note_tables_memory(self, size: int) -> None:
         """The server has measured the filters and indexes of the tables."""
         self._tables_bytes = size
@@ -70,7 +76,8 @@ class RecordsLimit:
         maxmemory = self._settings.maxmemory
         # The reaper's names of records on disk are not subtracted, because `Store.used_bytes` includes them.
         names_bytes = self._store.key_counts.cold_timetable.used_bytes + self._timed_count * TIMED_KEY_BYTES
-        return max(maxmemory - self._hints.memory_bytes - names_bytes - self._tables_bytes, (maxmemory + 1) // 2)
+        owed_bytes = self._hints.memory_bytes + self._backlog.size_bytes
+        return max(maxmemory - owed_bytes - names_bytes - self._tables_bytes, (maxmemory + 1) // 2)
 
 
 class Unloading:

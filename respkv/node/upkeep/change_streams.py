@@ -1,0 +1,244 @@
+"""Reports the keys that change on this node to the streams of `dbN-change-stream`. Pure.
+
+The promise to consumers: after any replica's copy of a matching key has changed, a later entry names the key, or says
+`rescan`. Each node listens to its store, keeps the names in a `backlog`, and sends them to the leader of the streams,
+whose `change_collector` appends them. Writes never wait for that.
+
+Rule 1: Every replica reports, whatever has changed its copy. A consumer may have read the key from one that was behind.
+Rule 2: A node does not report the partitions that it is still copying. Their other replicas have reported those keys.
+Rule 3: The backlog survives a crash: it is the last note in the log, and the keys that were logged after that note. So
+a note is written at the end of a turn, when the store has published its changes.
+Rule 4: Each freeze is followed by a note, because it lets the earlier log be deleted.
+Rule 5: A flush or a new pattern causes a rescan. The note has the last of both, so a crash cannot hide them. A node
+without a note has lost its log, and takes every pattern for a new one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from typing import Any, Final
+
+from respkv.background.local_node import LocalNode
+from respkv.config.change_streams import literal_prefix, patterns_in
+from respkv.config.memory import backlog_bytes_max
+from respkv.config.shared_config import flush_stamps_in
+from respkv.databases import DATABASES, database_of, is_hidden, shown
+from respkv.errors import as_text
+from respkv.moments.notes import BacklogNote, Changes, backlog_note
+from respkv.node.upkeep.backlog import Backlog
+from respkv.node.upkeep.change_collector import REPORT
+from respkv.resp.glob import matches
+from respkv.resp.writer import OK
+from respkv.storage.changes import Change
+from respkv.transport.steps import Pause, Step, Steps
+
+REPORT_BYTES_MAX: Final = 1 << 20
+NOTE_BYTES_MAX: Final = 8 << 20
+"""A node that crashes with a larger backlog causes a rescan. Both limits count names as the backlog does."""
+NOTE_INTERVAL_S: Final = 1.0
+"""After a crash, the names of about this time are reported again."""
+RETRY_S: Final = 0.25
+REPORT_TIMEOUTS: Final = 3
+"""How long to wait for the answer to a report, in units of `request-timeout`."""
+LATE_S: Final = 10.0
+"""A backlog of this age, or a sender that has failed for this long, is shown to operators."""
+
+
+class _Watch:
+    """The pattern of a database."""
+
+    def __init__(self, pattern: bytes) -> None:
+        self.pattern = pattern
+        self._prefix = literal_prefix(pattern)
+        self._is_prefix = pattern == self._prefix + b"*"
+
+    def matches(self, name: bytes) -> bool:
+        return name.startswith(self._prefix) and (self._is_prefix or matches(self.pattern, name))
+
+
+class ChangeStreams:
+    """A listener of the store, and the sender of its backlog."""
+
+    def __init__(
+        self, local: LocalNode, *, note: BacklogNote, logged_keys: list[bytes], has_had_clients: Callable[[], bool]
+    ) -> None:
+        """`note` is the last one in the log, and `logged_keys` were written after it."""
+        self._local = local
+        self._has_had_clients = has_had_clients
+        self.backlog = Backlog()
+        self.backlog.bytes_max = backlog_bytes_max(local.cluster.settings.maxmemory)
+        self.is_on = False
+        """Whether any database is watched."""
+        self.must_note = False
+        self._patterns, self._flush_stamps = note.patterns, note.flush_stamps
+        self._flush_stamps_at_start = flush_stamps_in(local.cluster.config)
+        self._watches = _watches_of(note.patterns)
+        self._was_holder = local.me in local.cluster.ring.holders
+        self._is_sending = False
+        self._note_at = 0.0
+        self._failing_since: float | None = None
+        self._error = ""
+        self._has_warned = False
+        self._reported_total = 0
+        self._restore(note.changes, logged_keys)
+
+    def _restore(self, changes: Changes, logged_keys: list[bytes]) -> None:
+        now = self._local.turn.now
+        for database in changes.rescans:
+            self.backlog.rescan(database, now)
+        for database, names in changes.names.items():
+            for name in names:
+                self.backlog.add(database, name, now)
+        for key in logged_keys:
+            self._add(key, now)
+
+    def follow_config(self) -> None:
+        local, settings = self._local, self._local.cluster.settings
+        self.backlog.bytes_max = backlog_bytes_max(settings.maxmemory)
+        # Until it has the shared config, a node only knows the directives of its own file.
+        patterns = patterns_in(settings) if local.cluster.config.settings else {}
+        stamps = {each: stamp for each, stamp in flush_stamps_in(local.cluster.config).items() if each in patterns}
+        if (patterns, stamps) != (self._patterns, self._flush_stamps):
+            for database in range(DATABASES):
+                if database not in patterns:
+                    self.backlog.forget(database)
+                elif self._needs_rescan(database, patterns[database], stamps.get(database)):
+                    self.backlog.rescan(database, local.turn.now)
+            self._patterns, self._flush_stamps, self._watches = patterns, stamps, _watches_of(patterns)
+            self.must_note = True
+        self._was_holder = local.me in local.cluster.ring.holders
+        if bool(patterns) != self.is_on:
+            self.is_on = bool(patterns)
+            (local.store.feed.add if patterns else local.store.feed.remove)(self)
+        self._start()
+
+    def _needs_rescan(self, database: int, pattern: bytes, flush_stamp: bytes | None) -> bool:
+        """Apply rule 5. A node that is only joining has nothing to report."""
+        if pattern != self._patterns.get(database):
+            return self._was_holder
+        noted = self._flush_stamps.get(database)
+        # The nodes that were up have reported a flush that this one has missed. Only its own clients could have seen
+        # the flushed keys since.
+        was_down = noted == self._flush_stamps_at_start.get(database) and not self._has_had_clients()
+        return flush_stamp != noted and not was_down
+
+    # --- listening
+
+    def on_changes(self, changes: list[Change]) -> None:
+        routes, now = self._local.table.routes, self._local.turn.now
+        for partition, key, record in changes:
+            # Without a record, the store has dropped a tombstone, or the copy of another node.
+            if len(record) and (partition >= len(routes) or routes[partition].local_confirms):  # Rule 2.
+                self._add(key, now)
+        self._start()
+
+    def on_flush(self, flush_stamps: dict[range, bytes]) -> None:
+        """Do nothing, because `follow_config` sees each flush."""
+
+    def _add(self, key: bytes, now: float) -> None:
+        database = database_of(key)
+        watch = self._watches[database]
+        if watch is not None and not is_hidden(key):
+            name = shown(key)
+            if watch.matches(name):
+                self.backlog.add(database, name, now)
+
+    # --- notes
+
+    def note_freeze(self) -> None:
+        self.must_note = self.must_note or self.is_on  # Rule 4.
+
+    def take_note(self) -> tuple[int, bytes]:
+        """Return the last record of this turn's log. Call it if `must_note` is set (rule 3)."""
+        store = self._local.store
+        if store.feed.has_notes():
+            store.publish_changes()
+        self.must_note, self._note_at = False, self._local.turn.now + NOTE_INTERVAL_S
+        return backlog_note(BacklogNote(self.backlog.summary(NOTE_BYTES_MAX), self._patterns, self._flush_stamps))
+
+    # --- sending
+
+    def _start(self, pause_s: float = 0.0) -> None:
+        if not self._is_sending and self.backlog.is_waiting():
+            self._is_sending = True
+            self._local.operations.start(self._send(pause_s), on_done=self._on_ended)
+
+    def _on_ended(self, reply: bytes) -> None:
+        """Start again after an exception, which would otherwise leave the streams silent."""
+        self._is_sending = False
+        if reply != OK:
+            self._end_report(dict.fromkeys(self._patterns, as_text(reply[1:].strip())))
+            self._start(RETRY_S)
+
+    def _send(self, pause_s: float) -> Steps:
+        turn = self._local.turn
+        # The store may be publishing its changes, and nothing may write to it meanwhile.
+        yield Pause(turn.now + pause_s)
+        while self.backlog.is_waiting():
+            changes = self.backlog.take(REPORT_BYTES_MAX)
+            errors = yield from self._report(changes)
+            self._end_report(errors)
+            if errors:
+                yield Pause(turn.now + RETRY_S)
+        return OK
+
+    def _report(self, changes: Changes) -> Generator[Step, Any, dict[int, str]]:
+        """Send changes to the leader of the streams, and return the error for each database that has failed."""
+        local, databases = self._local, [*changes.names, *changes.rescans]
+        home, leaders = local.cluster.settings.change_stream_database, local.table.first_live
+        partition = local.store.layout.first(home)
+        if not databases:
+            return {}
+        if partition >= len(leaders) or leaders[partition] not in local.cluster.ring.places:
+            return dict.fromkeys(databases, f"database {home} has no leader")
+        leader, patterns = leaders[partition], {each: self._patterns[each] for each in changes.rescans}
+        timeout_s = REPORT_TIMEOUTS * local.coordinator.request_timeout_s
+        answer = (yield REPORT.to([leader], (changes.names, patterns), timeout_s=timeout_s))[leader]
+        if isinstance(answer, dict):
+            return {each: answer[each] for each in databases if each in answer}
+        error = f"node {leader[:8]} does not answer" if answer is None else as_text(answer[1:].strip())
+        return dict.fromkeys(databases, error)
+
+    def _end_report(self, errors: dict[int, str]) -> None:
+        turn, backlog, sent = self._local.turn, self.backlog, self.backlog.sent or Changes()
+        backlog.end_report(failed=[each for each in errors if each in self._patterns])
+        self._reported_total += sum([len(names) for each, names in sent.names.items() if each not in errors])
+        if not errors:
+            if self._has_warned:
+                turn.events.append(("notice", "the change streams take this node's reports again"))
+            self._failing_since, self._error, self._has_warned = None, "", False
+            # Without a note, the next start would repeat the rescan, and all names since the last one.
+            is_due = turn.now >= self._note_at and backlog.size_bytes <= REPORT_BYTES_MAX
+            self.must_note = self.must_note or is_due or bool(sent.rescans)
+            return
+        self._error = f"db{min(errors)}: {errors[min(errors)]}"
+        if self._failing_since is None:
+            self._failing_since = turn.now
+        if self.stalled_s() >= LATE_S and not self._has_warned:
+            self._has_warned = True
+            said = f"cannot report to the change streams ({self._error}). This node keeps the names, and tries again"
+            turn.events.append(("warning", said))
+
+    # --- for operators
+
+    def stalled_s(self) -> float:
+        """Return for how long reports have been failing."""
+        has_work = self.backlog.is_waiting() or self.backlog.sent is not None
+        return self._local.turn.now - self._failing_since if self._failing_since is not None and has_work else 0.0
+
+    def figures(self) -> dict[str, int | str]:
+        """Return the fields for INFO."""
+        backlog = self.backlog
+        return {
+            "change_stream_backlog_names": backlog.names_count(),
+            "change_stream_backlog_bytes": backlog.size_bytes,
+            "change_stream_backlog_age_ms": round(1000 * backlog.age_s(self._local.turn.now)),
+            "change_stream_stalled_ms": round(1000 * self.stalled_s()),
+            "change_stream_last_error": " ".join(self._error.split()) if self.stalled_s() else "",
+            "change_stream_reported_names": self._reported_total,
+            "change_stream_rescans": backlog.rescans_total,
+        }
+
+
+def _watches_of(patterns: dict[int, bytes]) -> list[_Watch | None]:
+    return [_Watch(patterns[each]) if each in patterns else None for each in range(DATABASES)]
