@@ -206,6 +206,24 @@ groups:
           description: Look for a slow disk or a flapping link.
           runbook: docs/troubleshooting.md#a-linearizable-database-refuses-commands
 
+      - alert: RespkvChangeStreamStopped
+        expr: respkv_change_stream_stalled_seconds >= 10
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: Node {{ $labels.node }} cannot report to the change streams
+          description: Read the last error in its INFO repair, and check the database of the streams.
+          runbook: docs/reference/change-streams.md#when-a-stream-is-late
+
+      - alert: RespkvChangeStreamLags
+        expr: respkv_change_stream_backlog_age_seconds >= 10 unless respkv_change_stream_stalled_seconds >= 10
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The change streams lag behind the writes on node {{ $labels.node }}
+          description: Narrow their patterns, or reduce the load on the leader of their database.
+          runbook: docs/reference/change-streams.md#when-a-stream-is-late
+
       - alert: RespkvNodeStalls
         expr: respkv_loop_lag_seconds > 0.5
         for: 5m

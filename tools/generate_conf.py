@@ -86,7 +86,7 @@ def reference_conf() -> str:
         parts += [_entry(BY_NAME[name], text) for name, text in documentation(group).items()]
     parts.append(_heading_of(Databases))
     parts += [
-        _comment(f"{text}\n\nRange: {range_of(kind)}.\n\n    dbN-{kind.name} VALUE")
+        _comment(f"{text}\n\nRange: {range_of(kind) or 'any text'}.\n\n    dbN-{kind.name} VALUE")
         for kind, text in database_documentation()
     ]
     return "\n\n".join(parts) + "\n"

@@ -43,8 +43,8 @@ class Databases:
     tag if it is distributed. With `key`, that holds only for each key, and pipelines that mix GET and SET are several
     times faster. That suits caches. A linearizable database always keeps the full order."""
     change_stream = PerDatabase(Text(""))
-    """A pattern, such as `*` or `cart:*`. The names of matching keys that change are added to the stream `changes:N` in
-    change-stream-database, where consumer groups read them."""
+    """The pattern, such as `*` or `cart:*`, of the keys whose changes the stream `changes:N` reports. Consumer groups
+    read their names there, in change-stream-database."""
 
 
 PER_DATABASE: tuple[PerDatabase[Any], ...] = tuple(

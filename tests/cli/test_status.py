@@ -258,6 +258,19 @@ def test_the_last_step_of_a_change_is_not_advised_while_it_could_lock_a_node_out
     assert advice("down").endswith("by n0: keep it so while nodes are down, because they may need it to return: n2")
 
 
+@pytest.mark.parametrize(("word", "said"), [("sender-stopped", "get no reports from n1:"), ("old-backlog", "on n1:")])
+def test_a_running_node_whose_changes_are_late_causes_one_warning(word: str, said: str) -> None:
+    def added(state: str) -> list[str]:
+        status, replace = status_of("up", state, "up"), msgspec.structs.replace
+        late = replace(status, nodes=[status.nodes[0], replace(status.nodes[1], unfinished=word), status.nodes[2]])
+        return [line.plain for line in warnings(late) if line not in warnings(status)]
+
+    (line,) = added("up")
+    assert line.startswith("[WARN] the change streams ")
+    assert said in line
+    assert added("down") == []
+
+
 def test_nodes_without_the_password_of_the_others_are_named() -> None:
     def said(*words: str | None) -> str:
         """None stands for a node that has published nothing yet, or has an earlier release."""

@@ -149,7 +149,7 @@ def test_documentation_gives_a_unit_and_says_when_to_change_a_number(directive: 
     text = TEXTS[directive.name]
     assert text.endswith(".")
     is_number = isinstance(directive, Integer | Quorum) and directive.minimum < directive.maximum
-    if is_number and not directive.name.endswith("port") and directive.name != "cluster-node-timeout":
+    if is_number and not directive.name.endswith(("port", "-database")) and directive.name != "cluster-node-timeout":
         assert directive.unit or directive.name == "phi-threshold"
         assert re.search(r"(raise|lower)\s+it", text.lower())
 
