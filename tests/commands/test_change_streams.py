@@ -8,6 +8,11 @@ import pytest
 from respkv import formats
 from respkv.cli.status_warnings import change_stream_warnings
 from respkv.commands.cluster.reports import Status
+from respkv.config.change_streams import WatchedKeys
+from respkv.databases import linearizable_prefix
+from respkv.engine.users import User
+from respkv.node.clients.session import GET
+from respkv.node.clients.shortcuts import Rights
 from tests.simulation.scene import Scene
 from tests.support.harness import World
 from tests.support.script import ask, play, show
@@ -153,9 +158,8 @@ def test_no_command_on_any_node_shows_a_barred_stream() -> None:
     for index in range(3):
         client = world.connect(index)
         client.ask("AUTH u x", "SELECT 15")
-        # The second time, a command may take the shortcut of a connection that has been checked before.
         for line in lines:
-            assert show(ask(client, "XLEN mine", line, line)) == f"[0 {KEY} {KEY}]", line
+            assert show(ask(client, "XLEN mine", line)) == f"[0 {KEY}]", line
         play(
             world,
             f"""
@@ -166,6 +170,12 @@ def test_no_command_on_any_node_shows_a_barred_stream() -> None:
             {index} MULTI | SELECT 15 | XRANGE changes:0 - + | EXEC -> OK QUEUED {KEY} -EXECABORT...
             """,
         )
+
+
+def test_the_fast_check_of_permissions_knows_barred_streams() -> None:
+    rights = Rights(User(b"u").with_rules([b"+@all", b"~changes:*"]).barred_from(WatchedKeys(15, {0: b"*"})))
+    names = (b"changes:0", b"changes:1")
+    assert [rights.allow(GET, [b"GET", name], [linearizable_prefix(15) + name]) for name in names] == [False, True]
 
 
 def test_a_waiting_reader_gets_nothing_after_the_pattern_has_widened() -> None:
