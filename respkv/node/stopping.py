@@ -5,7 +5,8 @@ A node that is told to stop goes through these steps, all within `shutdown-timeo
 1. It hands over what it leads (see `handover`). It still serves its clients, and shows them the new leaders.
 2. It closes its clients, each between two commands.
 3. It sends its scripts and hints to the nodes that stay, and waits until its writes are acknowledged by all replicas or
-have hints. If its log is long, it writes its memory to the tables, so that the next start is quick.
+have hints. A node that has left also sends its backlog for the change streams. If its log is long, it writes its memory
+to the tables, so that the next start is quick.
 4. It answers the last commands that other nodes have sent. If these stop as well, it stays until they have answered
 their clients.
 
@@ -26,6 +27,7 @@ from respkv.leader.executor import Executor
 from respkv.node.clients.admission import Admission
 from respkv.node.membership.handover import Handover
 from respkv.node.stop_order import StopOrder
+from respkv.node.upkeep.change_streams import ChangeStreams
 from respkv.node.upkeep.persistence import Persistence
 from respkv.repair.hints.handoff import Handoff
 from respkv.transport.steps import Pause, Step, Steps
@@ -55,6 +57,7 @@ class Stopping:
         forwarding: Forwarding,
         handoff: Handoff,
         persistence: Persistence,
+        change_streams: ChangeStreams,
     ) -> None:
         self._executor = executor
         self._local = local
@@ -65,6 +68,7 @@ class Stopping:
         self._handoff = handoff
         self._handover = handover
         self._persistence = persistence
+        self._change_streams = change_streams
         self.code: int | None = None
         """The exit code, once the node is stopping."""
         self._deadline = math.inf
@@ -169,6 +173,8 @@ class Stopping:
             self._kill_busy_scripts()
 
     def _has_undelivered(self) -> bool:
+        if self._change_streams.has_left_with_backlog():
+            return True
         local = self._local
         owners = self._handoff.usable.intersection(local.hints.rows)
         return bool(local.coordinator.writes) or any(

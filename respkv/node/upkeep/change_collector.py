@@ -6,10 +6,13 @@ window lets the stream name it once.
 Rule 1: A report is answered only when the streams have its names.
 Rule 2: Equal names are joined only before their entry is written. A later report may come from a replica that was
 behind, and that a consumer has read since.
+Rule 3: A node that has left may be stopped for good, and those that copied its keys have not reported them. So if its
+report fails, the leader takes the names into its own backlog, and answers as if the streams had them.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from respkv.background.local_node import LocalNode
@@ -17,6 +20,7 @@ from respkv.config.change_streams import stream_key
 from respkv.databases import DATABASES, linearizable_prefix
 from respkv.errors import ClientError, PeerProtocolError, as_text
 from respkv.leader.internal_names import CHANGES
+from respkv.moments.notes import Changes
 from respkv.resp.writer import OK
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Lead, Pause, RpcRequest, Steps
@@ -37,7 +41,7 @@ class _Window:
     """The reports that are written together."""
 
     def __init__(self) -> None:
-        self.requests: list[RpcRequest] = []
+        self.requests: list[tuple[RpcRequest, Changes]] = []
         self.fields: dict[tuple[int, bytes], dict[bytes, None]] = {}
         """The names of the entries' fields, by database and by their value."""
         self.size_bytes = 0
@@ -50,8 +54,10 @@ class _Window:
 class ChangeCollector:
     """Serves the reports."""
 
-    def __init__(self, local: LocalNode) -> None:
+    def __init__(self, local: LocalNode, *, adopt: Callable[[Changes, int], bool]) -> None:
+        """`adopt` adds the changes of a database to this node's backlog, and returns whether it has."""
         self._local = local
+        self._adopt = adopt
         self._window: _Window | None = None
 
     def rpc_handlers(self) -> list[RpcHandler]:
@@ -66,7 +72,7 @@ class ChangeCollector:
         if window is None or window.size_bytes >= WINDOW_BYTES_MAX:
             window = self._window = _Window()
             self._local.operations.start(self._append(window))
-        window.requests.append(request)
+        window.requests.append((request, Changes(names=names, rescans=list(patterns))))
         for database, pattern in patterns.items():
             window.add(database, _RESCAN, [pattern])
         for database, changed in names.items():
@@ -92,6 +98,9 @@ class ChangeCollector:
             for (database, _), reply in zip(places, replies, strict=True)
             if reply != OK
         }
-        for request in window.requests:
-            request.answer(REPORT.encode_answer(errors))
+        for request, changes in window.requests:
+            failed = errors
+            if errors and request.source not in local.cluster.ring.holders:  # Rule 3.
+                failed = {each: error for each, error in errors.items() if not self._adopt(changes, each)}
+            request.answer(REPORT.encode_answer(failed))
         return OK

@@ -143,6 +143,25 @@ class ChangeStreams:
             if watch.matches(name):
                 self.backlog.add(database, name, now)
 
+    # --- nodes that leave
+
+    def adopt(self, changes: Changes, database: int) -> bool:
+        """Take over what a node that has left could not report of a database. Returns whether it is watched here."""
+        if database not in self._patterns:
+            return False
+        now = self._local.turn.now
+        if database in changes.rescans:
+            self.backlog.rescan(database, now)
+        for name in changes.names.get(database, ()):
+            self.backlog.add(database, name, now)
+        self.must_note = True
+        self._start()
+        return True
+
+    def has_left_with_backlog(self) -> bool:
+        """Return whether this node has changes to report, but no partitions, so that it may never start again."""
+        return self._is_sending and self._local.me not in self._local.cluster.ring.holders
+
     # --- notes
 
     def note_freeze(self) -> None:
