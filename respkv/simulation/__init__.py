@@ -53,6 +53,7 @@ Mixed seeds:
 `expiring_sets`   clients that add, combine and move members that expire while a replica is down, and the checks
 `intersections`   clients that combine sets of different leaders while these are written, and the checks
 `trimmed_sets`    clients that cut sorted sets to their best members beside a second leader, and the checks
+`followers`       a client that keeps a copy by change streams alone, and the check that it ends equal
 `filters`         clients of Bloom filters, and the check that no item is lost
 `naive_places`    the same as `naive_search`, for GEO fields
 `naive_search`    random schemas, documents and queries, and their answers from a look at every document

@@ -33,6 +33,7 @@ from respkv.simulation.cuts import Place, Snapshot, Value, cut_of, value_in
 from respkv.simulation.features import Feature
 from respkv.simulation.process import Process
 from respkv.simulation.programs import Program, Programs, Wait, send
+from respkv.simulation.scenario import FOLLOWED, STREAMS
 from respkv.simulation.world import World
 
 POLL_S: Final = 0.1
@@ -126,7 +127,8 @@ class Backups(Programs):
         if not all(node.cluster.ring.together_count for _, node in self.world.nodes()):
             return [0]
         others = (scenario.linearizable, scenario.emptied, scenario.flushed, scenario.searched, scenario.stocked)
-        return sorted(each for each in {*scenario.databases, *others, scenario.sliced} if each is not None)
+        streamed = (STREAMS, FOLLOWED) if scenario.has_streams else ()
+        return sorted(each for each in {*scenario.databases, *others, *streamed, scenario.sliced} if each is not None)
 
     def _read_all(self, database: int) -> Iterator[tuple[Place, Value]]:
         (keys,) = self.read_at_rest(database, [[b"KEYS", b"*"]])

@@ -30,6 +30,7 @@ These are the effects that count:
 - a change of N: partitions gain or lose copies after `CONFIG SET replication-factor`.
 - gray failures: one lasts.
 - shards: a client gets a reply from them.
+- change streams: a client applies new entries to its copy.
 """
 
 from __future__ import annotations
@@ -66,6 +67,7 @@ class Feature(enum.StrEnum):
     MEMBERS = "change of members"  # Partitions move to a node that joins, or from one that leaves or is replaced.
     FACTOR = "change of N"  # Partitions gain or lose copies after CONFIG SET replication-factor.
     GRAY = "gray failures"  # A node hangs, flaps or loses packets, or one of its connections is dead.
+    CHANGE_STREAMS = "change streams"  # A client applies new entries to its copy.
     SHARDS = "shards"  # A client gets a reply from a database 0 with shards.
 
 

@@ -47,8 +47,11 @@ RATIOS: Final = {
     Feature.FACTOR: 0.12,
     Feature.GRAY: 0.25,
     Feature.SHARDS: 0.25,
+    Feature.CHANGE_STREAMS: 0.25,
 }
 """How often each feature is drawn. A long absence makes a seed twice as expensive, and so does a change of members."""
+FIRST_STREAM_SEED: Final = 350
+"""Lower seeds have change streams only if these are forced. Tests name those seeds for what they play without."""
 NODES: Final = (1, 2, 2, *[3] * 14, 4, 4, 5)
 REGION_SIZES: Final = (*[(1, 1)] * 4, *[(1, 2)] * 6, *[(1, 1, 1)] * 9, (1, 3), (1, 3), (2, 2), (1, 1, 2), (3, 3))
 """Most clusters are small, because each further node makes a seed half as expensive again. Many have three regions,
@@ -77,6 +80,8 @@ CLOSING_PERIOD: Final = 20
 
 def draw_features(seed: int, *, forced: Collection[Feature] = ()) -> frozenset[Feature]:
     drawn = {each for each in Feature if each in forced or random.Random(f"{each} {seed}").random() < RATIOS[each]}
+    if seed < FIRST_STREAM_SEED and Feature.CHANGE_STREAMS not in forced:
+        drawn.discard(Feature.CHANGE_STREAMS)
     # Database 0 is always either spread or together.
     return frozenset(drawn if Feature.SPREAD in drawn else drawn | {Feature.TOGETHER})
 
@@ -91,6 +96,9 @@ def draw_mixed(seed: int, *, forced: Collection[Feature] = (), without: Collecti
 def draw_without_stock(seed: int, *, forced: Collection[Feature] = (), without: Collection[Feature] = ()) -> Scenario:
     """Draw the features of a mixed seed, but no shards and nothing of `_beyond_memory`. It is cheaper to play."""
     rng, features = random.Random(f"mixed scenario {seed}"), draw_features(seed, forced=forced).difference(without)
+    if Feature.CHANGE_STREAMS in features:
+        # The streams are in a linearizable database, so faults have to spare what such a database needs.
+        features |= {Feature.LINEARIZABLE}
     is_long = Feature.ABSENCE in features
     scenario = Scenario(
         seed=seed,

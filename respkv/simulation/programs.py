@@ -5,6 +5,7 @@ A program yields what it waits for: a number of seconds, the replies on a connec
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable, Generator, Iterator
 from typing import TypeAlias
@@ -45,6 +46,12 @@ class Programs:
         self.end = self.world.schedule.now + seconds
         self._running_count += 1
         self._join(self.programs(), self._on_ended)
+
+    def run_to_end(self, programs: list[Program]) -> None:
+        """Let time pass until programs have ended. For use outside the load."""
+        ended: list[None] = []
+        self._join(programs, lambda: ended.append(None))
+        self.world.wait(lambda: "" if ended else "running", math.inf)
 
     def _on_ended(self) -> None:
         self._running_count -= 1

@@ -25,6 +25,8 @@ CACHE_POLICIES = ("allkeys-lru", "allkeys-lfu", "allkeys-random")
 HINT_LIMITS = frozenset(("max-hints-size", "max-hint-window", "max-downtime", "min-downtime"))
 STOCKED = 7
 """The number of the database with the stock, in scenarios that have one."""
+STREAMS, FOLLOWED = 9, 10
+"""The database of the change streams, and the one in which `followers` writes."""
 SIBLINGS_PREFIXES = "s siblings u siblings o siblings"
 """The families of keys that keep siblings, in scenarios that have any."""
 
@@ -212,7 +214,7 @@ class Scenario:
             settings.machine_name = self.machines[index]
         if region:
             settings.assign(BY_NAME["region"], [region])
-        for name, text in (self.directives | self._cache_directives()).items():
+        for name, text in (self.directives | self._cache_directives() | self._stream_directives()).items():
             settings.assign(BY_NAME[name], text.split())
         if self.linearizable is not None:
             settings.assign(BY_NAME[f"db{self.linearizable}-consistency"], ["linearizable"])
@@ -228,6 +230,14 @@ class Scenario:
             return {}
         policy = CACHE_POLICIES[self.seed % len(CACHE_POLICIES)]
         return {f"db{self.cache}-maxmemory": str(CACHE_BYTES), f"db{self.cache}-maxmemory-policy": policy}
+
+    def _stream_directives(self) -> dict[str, str]:
+        if not self.has_streams:
+            return {}
+        # This matches the keys of the workload. Those of the stock would only fill the backlogs.
+        patterns = {f"db{database}-change-stream": "[a-z{]*" for database in {0, self.cache or 0}}
+        home = {"change-stream-database": str(STREAMS), f"db{STREAMS}-consistency": "linearizable"}
+        return home | patterns | {f"db{FOLLOWED}-change-stream": "*"}
 
     def configured(self, directives: dict[str, str], *, without: Collection[str] = ()) -> Scenario:
         """Return this scenario with more directives, and `without` some that it has."""
@@ -282,6 +292,10 @@ class Scenario:
     @property
     def members_expire(self) -> bool:
         return self.fields and formats.MEMBER_EXPIRY.is_in(self.first_format)
+
+    @property
+    def has_streams(self) -> bool:
+        return Feature.CHANGE_STREAMS in self.features and formats.CHANGE_STREAMS.is_in(self.first_format)
 
     def is_expiring_set(self, key: bytes) -> bool:
         """Return whether a key, as clients name it, is a set of the family `f`. The others of that are hashes."""

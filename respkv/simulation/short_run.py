@@ -25,6 +25,7 @@ from respkv.simulation.expiring_sets import ExpiringSets
 from respkv.simulation.faults import Faults
 from respkv.simulation.features import Feature
 from respkv.simulation.filters import Filters
+from respkv.simulation.followers import Follower
 from respkv.simulation.intersections import Intersections
 from respkv.simulation.ledgers import Ledgers
 from respkv.simulation.linearizable_load import LinearizableLoad
@@ -84,7 +85,7 @@ class ShortRun:
         self._searches = Searches(world)
         if Feature.INDEXES in world.scenario.features:
             self._beside += [self._searches, Walks(world, self._searches.stories)]
-        self._beside.append(self._stock)
+        self._beside += [Follower(world), self._stock]
         if world.scenario.features:
             self._beside.append(OrderlyChanges(world, random.Random(f"orderly {world.scenario.seed}")))
             self._beside.append(Replacement(world, random.Random(f"replacement {world.scenario.seed}")))

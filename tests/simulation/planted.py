@@ -60,6 +60,7 @@ from tests.repair.rebuilding import test_absences, test_copied_directories, test
 from tests.search.cluster import test_commands as queries
 from tests.search.cluster import test_faults as query_faults
 from tests.search.cluster import test_returns as query_returns
+from tests.simulation import test_change_streams as streamed
 from tests.simulation import test_expiring_sets, test_rare_orders
 from tests.simulation import test_operator_seeds as operator
 from tests.simulation.bug import BUGS, Bug
@@ -67,6 +68,7 @@ from tests.simulation.bugs import (
     access,
     ballots,
     caches,
+    change_streams,
     clocks,
     cold_keys,
     copies,
@@ -105,6 +107,7 @@ FILES = (
     access,
     ballots,
     caches,
+    change_streams,
     clocks,
     cold_keys,
     copies,
@@ -516,6 +519,18 @@ SCENES: dict[str, Callable[[], None]] = {
     ),
     "held command overtaken": partial(pipelined.test_only_the_commands_behind_a_held_one_wait_with_it, "near"),
     "read overtakes WATCH": partial(pipelined.test_a_read_waits_for_the_watch_of_its_key, ()),
+    "only the first replica reports": streamed.test_a_replica_that_catches_up_names_the_key_again,
+    "late report taken for a duplicate": streamed.test_a_replica_that_catches_up_names_the_key_again,
+    "name stays in the backlog while it is sent": streamed.test_a_change_during_a_report_is_named_again,
+    "failed report is dropped": streamed.test_names_wait_for_the_end_of_an_outage,
+    "start ignores the backlog's note": streamed.test_names_survive_a_freeze_and_a_crash_during_an_outage,
+    "start ignores the keys after the note": streamed.test_names_survive_a_freeze_and_a_crash_during_an_outage,
+    "no note after a freeze": streamed.test_names_survive_a_freeze_and_a_crash_during_an_outage,
+    "note lacks its own turn": streamed.test_a_note_has_the_names_of_its_own_turn,
+    "full backlog drops names": streamed.test_a_full_backlog_becomes_a_rescan,
+    "joining node reports its copies": streamed.test_a_join_names_no_key,
+    "any database may hold the streams": streamed.test_the_database_of_the_streams_stays_linearizable_and_unwatched,
+    "sender stops after an exception": streamed.test_the_sender_starts_again_after_an_exception,
 }
 """Bugs that need a rare order of events, each with a test that plays this order step by step. Random seeds find the
 others."""
@@ -555,7 +570,7 @@ def adapt(scenario: Scenario, bug: Bug) -> Scenario:
     # Indexes and the stock change the faults of a seed. Like backups, shards and changes of the ring they take time,
     # and few bugs need them.
     if scenario.features:
-        unneeded = {Feature.INDEXES, Feature.SHARDS, Feature.GRAY, *RING_CHANGES} - bug.features
+        unneeded = {Feature.INDEXES, Feature.SHARDS, Feature.GRAY, Feature.CHANGE_STREAMS, *RING_CHANGES} - bug.features
         scenario = replace(mixed_with_shards(draw_without_stock(scenario.seed, without=unneeded)), **bug.changes)
     scenario = scenario.without_backups()
     if getmodule(bug.patches) is sections:

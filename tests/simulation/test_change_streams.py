@@ -1,0 +1,147 @@
+"""A scene for each rule of change streams. Each one fails with a bug of `bugs/change_streams.py`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tests.simulation.scene import Scene, both_ways
+
+WATCHED = {"db15-consistency": "linearizable", "db0-change-stream": "k*"}
+
+
+class Streamed(Scene):
+    """A cluster with a change stream."""
+
+    def __init__(self, *, directives: dict[str, str] | None = None, **scenario: Any) -> None:
+        super().__init__(directives=WATCHED | (directives or {}), **scenario)
+        self.home = self.world.primaries_of(self.node(0).store.layout.first(15))[0].index
+        self._last_id = "0"
+        assert self.news() == []
+
+    def news(self) -> list[str]:
+        """Wait a second, and return the fields of the new entries."""
+        self.run(1.0)
+        _, entries, _ = self.ask(self.home, "SELECT 15", f"XRANGE changes:0 ({self._last_id} +", "SELECT 0")
+        assert isinstance(entries, list), entries
+        self._last_id = entries[-1][0].decode() if entries else self._last_id
+        pairs = (pair for _, fields in entries for pair in zip(fields[::2], fields[1::2], strict=True))
+        return [b" ".join(pair).decode() for pair in pairs]
+
+
+class Apart(Streamed):
+    """One node has the stream, and the other one the only copy of `keys`. So no other replica makes up for it."""
+
+    def __init__(self, **directives: str) -> None:
+        super().__init__(nodes=2, directives={"replication-factor": "1", "sloppy-quorum": "no", **directives})
+        self.owner = 1 - self.home
+        self.keys = [key for number in range(100) if self.replicas(key := f"k{number}", "") == [self.owner]]
+
+    def write(self, key: str) -> None:
+        assert self.ask(self.owner, f"SET {key} v") == [b"OK"]
+
+    def news_after_outage(self, *, crashes: bool = False) -> set[str]:
+        if crashes:
+            self.run(0.1)
+            self.process(self.owner).kill()
+            self.process(self.owner).start()
+        self.process(self.home).start()
+        self.wait_for_rest()
+        return set(self.news())
+
+
+def test_a_replica_that_catches_up_names_the_key_again() -> None:
+    scene = Streamed(nodes=3)
+    key, late = scene.key_of(primary=scene.home), (scene.home + 1) % 3
+    cuts = both_ways(late, *{0, 1, 2} - {late})
+    scene.cut(*cuts, breaks=True)
+    assert scene.ask(scene.home, f"SET {key} v") == [b"OK"]
+    assert scene.news() == [f"{key} changed"]
+    assert scene.ask(late, "RESPKV QUORUM R 1", f"GET {key}") == [b"OK", None]
+    scene.mend(*cuts, breaks=True)
+    scene.wait_for_rest()
+    assert set(scene.news()) == {f"{key} changed"}
+
+
+def test_a_change_during_a_report_is_named_again() -> None:
+    scene = Apart()
+    key = scene.keys[0]
+    scene.cut((scene.home, scene.owner))
+    scene.write(key)
+    assert scene.news() == [f"{key} changed"]
+    assert scene.node(scene.owner).change_streams.backlog.sent is not None
+    scene.write(key)
+    scene.mend((scene.home, scene.owner))
+    assert scene.news() == [f"{key} changed"]
+
+
+def test_names_wait_for_the_end_of_an_outage() -> None:
+    scene = Apart()
+    scene.process(scene.home).kill()
+    scene.write(scene.keys[0])
+    scene.run(4.0)
+    assert scene.news_after_outage() == {f"{scene.keys[0]} changed"}
+
+
+def test_names_survive_a_freeze_and_a_crash_during_an_outage() -> None:
+    scene = Apart()
+    noted, logged = scene.keys[:2]
+    disk = scene.process(scene.owner).disk
+    scene.process(scene.home).kill()
+    scene.write(noted)
+    log_start = disk.log_start
+    scene.node(scene.owner).freeze_soon()
+    scene.wait_until(lambda: disk.log_start > log_start)
+    scene.write(logged)
+    assert scene.news_after_outage(crashes=True) == {f"{noted} changed", f"{logged} changed"}
+
+
+def test_a_note_has_the_names_of_its_own_turn() -> None:
+    scene = Apart()
+    sender = scene.node(scene.owner).change_streams
+    scene.process(scene.home).kill()
+    # Each turn writes a note, up to that of the write.
+    sender.must_note = True
+    scene.process(scene.owner).on_turn = lambda _: setattr(sender, "must_note", not sender.backlog.names_count())
+    scene.write(scene.keys[0])
+    assert scene.news_after_outage(crashes=True) == {f"{scene.keys[0]} changed"}
+
+
+def test_a_full_backlog_becomes_a_rescan() -> None:
+    scene = Apart(maxmemory="16000")
+    scene.process(scene.home).kill()
+    for key in scene.keys[:25]:
+        scene.write(key)
+    assert "k* rescan" in scene.news_after_outage()
+
+
+def test_a_join_names_no_key() -> None:
+    scene = Streamed(nodes=3, newcomers=1)
+    assert scene.ask(0, *(f"SET k{number} v" for number in range(20))) == [b"OK"] * 20
+    assert len(set(scene.news())) == 20
+    scene.process(2).start()
+    scene.wait_until(lambda: scene.process(2).me in scene.node(0).cluster.ring.holders)
+    scene.wait_for_rest()
+    assert scene.news() == []
+
+
+def test_the_database_of_the_streams_stays_linearizable_and_unwatched() -> None:
+    scene = Streamed(nodes=1)
+    (watching,) = scene.ask(0, "CONFIG SET db15-change-stream *")
+    assert "would report its own stream" in str(watching)
+    (switching,) = scene.ask(0, "CONFIG SET db15-consistency available")
+    assert "first unset db0-change-stream" in str(switching)
+
+
+def test_the_sender_starts_again_after_an_exception() -> None:
+    scene = Streamed(nodes=1)
+    backlog = scene.node(0).change_streams.backlog
+
+    def fail_once(_: int) -> None:
+        del backlog.take
+        raise RuntimeError("planted")
+
+    backlog.take = fail_once
+    assert scene.ask(0, "SET k v") == [b"OK"]
+    assert scene.news() == ["k changed"]
+    (problem,) = scene.world.trace.problems
+    assert "planted" in problem
