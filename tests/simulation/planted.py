@@ -538,7 +538,7 @@ others."""
 MIXED_SHOWN_BY = {
     "altered index is not built": (16, 46, 101),
     "blank is not masked": (60, 21),
-    "change of kind waits for no write": (58, 28, 148, 347),
+    "change of kind waits for no write": (28, 58, 148, 347),
     "copy passes for the original": (2, 28, 65),
     "cursor repeats a page": (14, 54, 84),
     "filter has the layers of one side": (113, 64, 85),

@@ -1,10 +1,16 @@
 """Seeds of `tools/simulate.py --mixed`."""
 
+from dataclasses import replace
+
+import pytest
+
 from respkv import formats
 from respkv.simulation.features import PAIRS, Effects, Feature
-from respkv.simulation.mixed_scenario import draw_features, draw_mixed
+from respkv.simulation.mixed_scenario import draw_features, draw_mixed, draw_without_stock
 from respkv.simulation.paging_scenario import mostly_collections
 from respkv.simulation.verdict import play
+from tests.simulation.bug import BUGS
+from tests.simulation.planted import play_planted
 from tools.seed_coverage import WITH_SHARDS
 
 
@@ -16,6 +22,15 @@ def played(seed):
 
 def test_a_seed_plays_the_same_events_each_time():
     assert played(5).digest == played(5).digest
+
+
+@pytest.mark.slow
+def test_a_copy_that_follows_change_streams_differs_only_if_names_are_dropped():
+    only = {Feature.CHANGE_STREAMS, Feature.SPREAD}
+    scenario = replace(draw_without_stock(1, forced=only, without=set(Feature) - only), faults=())
+    assert play(scenario).violations == []
+    violations = play_planted(scenario, BUGS["late report taken for a duplicate"]).violations
+    assert any("a change stream has missed a change" in each for each in violations)
 
 
 def test_each_feature_is_drawn_with_and_without_each_other_one():
