@@ -145,3 +145,15 @@ def test_the_sender_starts_again_after_an_exception() -> None:
     assert scene.news() == ["k changed"]
     (problem,) = scene.world.trace.problems
     assert "planted" in problem
+
+
+def test_a_node_that_was_down_during_a_flush_causes_no_second_rescan() -> None:
+    scene = Streamed(nodes=3)
+    absent = (scene.home + 1) % 3
+    scene.process(absent).kill()
+    scene.run(2.0)
+    assert scene.ask(scene.home, "FLUSHDB") == [b"OK"]
+    assert set(scene.news()) == {"k* rescan"}
+    scene.process(absent).start()
+    scene.wait_for_rest()
+    assert scene.news() == []

@@ -60,11 +60,14 @@ class ChangeStreams:
     """A listener of the store, and the sender of its backlog."""
 
     def __init__(
-        self, local: LocalNode, *, note: BacklogNote, logged_keys: list[bytes], has_had_clients: Callable[[], bool]
+        self, local: LocalNode, *, note: BacklogNote, logged_keys: list[bytes], has_served: Callable[[], bool]
     ) -> None:
-        """`note` is the last one in the log, and `logged_keys` were written after it."""
+        """`note` is the last one in the log, and `logged_keys` were written after it.
+
+        `has_served` tells whether clients may have read keys through this node since its start.
+        """
         self._local = local
-        self._has_had_clients = has_had_clients
+        self._has_served = has_served
         self.backlog = Backlog()
         self.backlog.bytes_max = backlog_bytes_max(local.cluster.settings.maxmemory)
         self.is_on = False
@@ -119,7 +122,7 @@ class ChangeStreams:
         noted = self._flush_stamps.get(database)
         # The nodes that were up have reported a flush that this one has missed. Only its own clients could have seen
         # the flushed keys since.
-        was_down = noted == self._flush_stamps_at_start.get(database) and not self._has_had_clients()
+        was_down = noted == self._flush_stamps_at_start.get(database) and not self._has_served()
         return flush_stamp != noted and not was_down
 
     # --- listening
