@@ -19,6 +19,7 @@ _BLOBS: Final = b"$!="
 _NULLABLE: Final = b"$*"
 _LISTS: Final = b"*~>"
 _STRING: Final = 0x24
+_ARRAY: Final = 0x2A
 _MAP: Final = 0x25
 _MINUS: Final = 0x2D
 _DOUBLE: Final = 0x2C
@@ -30,6 +31,33 @@ _DIGITS_MAX: Final = 10
 def are_replies(data: bytes, *, count: int = 1) -> bool:
     """Return whether this is exactly this many complete replies of RESP2 or RESP3."""
     return _end_of(data, 0, count) == len(data)
+
+
+def count_of_bulks(data: bytes) -> int:
+    """Return the length of an array of strings in the very form of `writer.bulks`, or -1 for any other data.
+
+    Compiled, this creates no objects.
+    """
+    position = count = 0
+    left = 1
+    while left:
+        PULSE.step()
+        if position >= len(data) or data[position] != (_STRING if position else _ARRAY):
+            return -1
+        end, number = position + 1, 0
+        while end - position <= _DIGITS_MAX and _is_digit(data, end):
+            number = 10 * number + data[end] - _ZERO
+            end += 1
+        if end == position + 1 or not _is_line_end(data, end) or (data[position + 1] == _ZERO and end > position + 2):
+            return -1
+        if position:
+            end, left = end + 2 + number, left - 1
+            if not _is_line_end(data, end):
+                return -1
+        else:
+            count = left = number
+        position = end + 2
+    return count if position == len(data) else -1
 
 
 def end_of_reply(data: bytes, position: int) -> int:

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from respkv.resp.replies import are_replies
-from respkv.resp.writer import bulk, encode
+from respkv.resp.replies import are_replies, count_of_bulks
+from respkv.resp.writer import bulk, bulks, encode
 
 REPLIES = st.recursive(
     st.none() | st.integers(-(2**63), 2**63 - 1) | st.binary(max_size=20) | st.booleans(),
@@ -60,3 +60,11 @@ MALFORMED += [b":-\r\n", b":1x\r\n", b"$\r\n\r\n", b"$-2\r\n", b"%-1\r\n", b"$1x
 @pytest.mark.parametrize("data", MALFORMED)
 def test_malformed_replies(data: bytes) -> None:
     assert not are_replies(data)
+
+
+@given(st.lists(st.binary(max_size=20), max_size=4), st.integers(0, 10_000))
+def test_an_array_of_strings_is_counted_only_in_its_exact_form(words: list[bytes], cut: int) -> None:
+    data = bulks(words)
+    assert count_of_bulks(data) == len(words)
+    for other in (data[: cut % len(data)], data + bulk(b"x"), b"*0" + data[1:], encode([*words, 1], 2)):
+        assert count_of_bulks(other) == -1

@@ -22,8 +22,7 @@ from respkv.datatypes.rdb.streams import packed_stream, read_cells, read_stream
 from respkv.datatypes.types.consumer_groups import is_of_group, keep_late_entries
 from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID
 from respkv.datatypes.types.streams import GROUP, STATE, STATE_BYTES, Stream
-from respkv.resp.replies import are_replies, blobs_in
-from respkv.resp.writer import bulks
+from respkv.resp.replies import count_of_bulks
 from respkv.versions.records import STREAM, VERSION_BYTES
 
 _VERSIONS: Final = {15: 1, 19: 2, 21: 3, 26: 4, 27: 5}
@@ -101,11 +100,8 @@ def _is_of_stream(name: bytes, value: bytes) -> bool:
 
 def _are_fields(value: bytes) -> bool:
     """Return whether a value is valid RESP for the fields and values of an entry."""
-    words = value.split(b"\r\n")[2::2]
-    if bulks(words) != value:
-        # One of the words has line breaks.
-        words = blobs_in(value) if are_replies(value) else []
-    return len(words) > 0 == len(words) % 2 and bulks(words) == value
+    count = count_of_bulks(value)
+    return count > 0 and count % 2 == 0
 
 
 STREAM_KIND: Final = StreamKind()
