@@ -6,6 +6,7 @@ from collections import defaultdict
 
 from rich.text import Text
 
+from respkv.cli.node_lists import show_names
 from respkv.cli.output import warning
 from respkv.cluster import published
 from respkv.cluster.advice import LIFT_HOLD
@@ -29,7 +30,7 @@ def consistency_warnings(status: Status) -> list[Text]:
             askers[item].append(node.name)
     return [
         warning(
-            f"the configuration of {', '.join(names)} asks for `{text}`, which is not in force: a file decides that "
+            f"the configuration of {show_names(names)} asks for `{text}`, which is not in force: a file decides that "
             f"only when the cluster is created. While database {number} is empty, send CONFIG SET {text}. "
             "Or run CONFIG REWRITE on these nodes, to keep the database as it is"
         )
@@ -38,6 +39,6 @@ def consistency_warnings(status: Status) -> list[Text]:
 
 
 def hold_notes(status: Status) -> list[Text]:
-    names = ", ".join(node.name for node in status.nodes if published.holds_format(node.unfinished))
+    names = show_names(node.name for node in status.nodes if published.holds_format(node.unfinished))
     text = f"[INFO] the cluster stays in format {status.cluster.format} because of hold-format on {names}. {LIFT_HOLD}"
     return [Text(text)] if names else []

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from rich.text import Text
 
+from respkv.cli.node_lists import show_names
 from respkv.cli.output import warning
 from respkv.client.units import show_databases, show_share
 from respkv.commands.cluster.reports import Part, Sharing, Status
@@ -23,7 +24,7 @@ def machine_warnings(status: Status) -> list[Text]:
         advice = f". {_MEND if cluster.sharing.can_be_mended else _GROW}" if is_settled else ""
         lines.append(warning(shared_data(cluster.sharing) + advice))
     if 0 < len(unknown) < len(running):
-        text = f"[INFO] copies may share a machine: that of {', '.join(unknown)} is unknown until an upgrade"
+        text = f"[INFO] copies may share a machine: that of {show_names(unknown)} is unknown until an upgrade"
         lines.append(Text(text))
     return lines
 

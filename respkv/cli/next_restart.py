@@ -24,6 +24,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from respkv.cli.node_lists import show_names
 from respkv.cli.output import say, warning
 from respkv.cli.probe import NO_ANSWER, NOT_READY, READY, fields_of
 from respkv.cli.probe_connection import CommandRefusedError, NoAnswerError, PasswordRefusedError, ProbeConnection
@@ -169,7 +170,7 @@ def _obstacle_in(views: Sequence[View], *, unasked: Container[str]) -> str:
             if problem := _problem_of(node):
                 return f"node {node.name} {problem}, as {name} sees it"
             if node.name in unasked and (away := [each.name for each in members if each.name in node.cannot_reach]):
-                return f"node {node.name} cannot reach {', '.join(away)}"
+                return f"node {node.name} cannot reach {show_names(away)}"
         if (counting := int(view.fields["respkv_nodes_counting"])) < len(members):
             return f"node {name} counts only {counting} of {len(members)} nodes for quorums"
     return ""

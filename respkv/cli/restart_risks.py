@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from respkv.cli.link_warnings import TEXTS, expiry_problems
+from respkv.cli.node_lists import show_names
 from respkv.client.units import show_databases
 from respkv.commands.cluster.reports import Node, Status
 
@@ -33,7 +34,7 @@ def risks_in(status: Status, fields: Mapping[str, str]) -> list[Risk]:
     members = [_with_own_certificate(node, fields) for node in status.nodes if not node.has_left]
     texts = expiry_problems(members, within_s=RETURN_S)
     for word in ("renewal", "rewrite"):
-        names = ", ".join(node.name for node in members if word in node.unfinished.split(","))
+        names = show_names(node.name for node in members if word in node.unfinished.split(","))
         if names:
             texts.append(TEXTS[word].format(names))
     return [Risk(text) for text in texts] + _lost_quorums(status)

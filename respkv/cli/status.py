@@ -12,6 +12,7 @@ from rich.table import Table
 from rich.text import Text
 
 from respkv.cli.compilation import UNCOMPILED
+from respkv.cli.node_lists import in_shown_order, show_names
 from respkv.cli.output import (
     EXIT_OK,
     EXIT_PROBLEM,
@@ -56,6 +57,9 @@ def show_status(
     leader, replicas, quorums, keys, and the size of one copy. With several regions, another one has their replicas,
     keys, and replication lag. The last lines show how many failures each database survives, memory, indexes, and the
     points in time that can be restored.
+
+    With more than ten nodes, the unhealthy ones come first, and warnings shorten their lists of names. The output of
+    --json keeps its order, and has the details of every node.
 
     Exit code 0: all nodes are up; 1: some are not, an internal error repeats on one, or --strict has found a warning;
     2: the node did not answer.
@@ -108,7 +112,7 @@ def table(status: Status) -> Table:
     grid = new_table(titles, ("Owns", "Load", "Keys", "Hints", "phi", "Uptime", "Release"))
     if has_archive := any(node.archive for node in status.nodes):
         grid.add_column("Archive", justify="right", no_wrap=True)
-    for node in status.nodes:
+    for node in in_shown_order(status.nodes):
         grid.add_row(
             Text(shown_state(node), style=_style_of(node)),
             node.name,
@@ -192,7 +196,7 @@ def code_notes(status: Status) -> list[Text]:
     slow = [node for node in present if node.code in {INTERPRETED, DISABLED}]
     if not slow:
         return []
-    names = "all nodes" if len(slow) == len(present) else ", ".join(node.name for node in slow)
+    names = "all nodes" if len(slow) == len(present) else show_names(node.name for node in slow)
     remedies = {INTERPRETED: "run `respkv compile` in their installation", DISABLED: f"unset {SWITCH}"}
     steps = ", ".join(text for code, text in remedies.items() if any(node.code == code for node in slow))
     return [Text(f"[INFO] {UNCOMPILED}, runs on {names}: {steps}, and restart them")]

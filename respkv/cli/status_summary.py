@@ -5,14 +5,12 @@ from __future__ import annotations
 import datetime as dt
 from collections import defaultdict
 from collections.abc import Sequence
-from typing import Final
 
 import msgspec
 
+from respkv.cli.node_lists import NAMES_SHOWN_MAX
 from respkv.client.units import show_bytes, show_databases
 from respkv.commands.cluster.reports import Index, Margin, Node, Status
-
-NAMES_SHOWN_MAX: Final = 5
 
 
 class Line(msgspec.Struct, frozen=True):

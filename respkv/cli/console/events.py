@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterator
+from collections import defaultdict, deque
+from collections.abc import Iterable, Iterator
 from typing import Final, Literal
 
 import msgspec
 
 from respkv.cli.console.history import Readings, separated
+from respkv.cli.node_lists import ALIKE_LINES_MAX, show_names
 from respkv.commands.cluster.reports import Cluster, Node, Status
 
 EVENTS_MAX: Final = 100
@@ -16,6 +17,15 @@ EVENTS_MAX: Final = 100
 Kind = Literal["fault", "recovery", "change"]
 Finding = tuple[Kind, str]
 STANDINGS: Final = {"joining": "is joining", "leaving": "is leaving", "left": "has left", "member": "is a member"}
+PLURALS: Final = {
+    "is a member": "are members",
+    "is no member": "are no members",
+    "is": "are",
+    "has": "have",
+    "runs": "run",
+    "stores": "store",
+}
+"""How the events of a node go on after its name, and the same for several nodes. The first match counts."""
 
 
 class Event(msgspec.Struct, frozen=True):
@@ -52,8 +62,8 @@ class Events:
         self._status = status
         found: list[Finding] = [] if was_answering else [("recovery", "The cluster answers again")]
         if before is not None:
-            found += [*_of_members(before, status), *_of_cluster(before.cluster, status.cluster)]
-        for kind, text in (*found, *self._restarts(status, readings), *self._of_network(status, readings)):
+            found += [*_folded(_of_members(before, status)), *_of_cluster(before.cluster, status.cluster)]
+        for kind, text in (*found, *_folded(self._restarts(status, readings)), *self._of_network(status, readings)):
             self.add(now, kind, text)
 
     def _restarts(self, status: Status, readings: Readings) -> list[Finding]:
@@ -83,8 +93,31 @@ class Events:
         before = sides(self._cuts)
         self._cuts = (self._unheard & (earlier | self._cuts)) | lasting
         after = sides(self._cuts)
-        found: list[Finding] = [("fault", f"{each} cannot reach each other") for each in sorted(after - before)]
-        return found + [("recovery", f"{each} reach each other again") for each in sorted(before - after)]
+        found: list[Finding] = [("fault", f"{each} cannot reach each other") for each in _few(after - before)]
+        return found + [("recovery", f"{each} reach each other again") for each in _few(before - after)]
+
+
+def _few(pairs: set[str]) -> list[str]:
+    return sorted(pairs) if len(pairs) <= ALIKE_LINES_MAX else [f"{len(pairs)} pairs of nodes"]
+
+
+def _folded(findings: Iterable[Finding]) -> list[Finding]:
+    """Make one event of what has happened to many nodes, so that it does not push the earlier events out.
+
+    Each text is the name of a node, what has happened, and perhaps a colon and a reason.
+    """
+    alike: defaultdict[Finding, dict[str, str]] = defaultdict(dict)
+    for kind, text in findings:
+        name, _, said = text.partition(" ")
+        alike[kind, said.partition(":")[0]][name] = text
+    folded: list[Finding] = []
+    for (kind, said), texts in alike.items():
+        if len(texts) <= ALIKE_LINES_MAX:
+            folded += [(kind, text) for text in texts.values()]
+        else:
+            plural = next((said.replace(one, many, 1) for one, many in PLURALS.items() if said.startswith(one)), said)
+            folded.append((kind, f"{len(texts)} nodes {plural}: {show_names(texts)}"))
+    return folded
 
 
 def _sides(one: Node, other: Node) -> str:

@@ -95,26 +95,26 @@ class Errors(msgspec.Struct, frozen=True):
 
 
 class History:
-    """The readings of the last minutes."""
+    """The figures of the last minutes. Only the latest readings are kept, because those of many nodes are large."""
 
     def __init__(self) -> None:
-        self._readings: deque[tuple[float, Readings]] = deque(maxlen=POINTS_MAX + 1)
+        self.latest: Readings = {}
+        self._latest_time: float | None = None
+        self._histograms: deque[tuple[float, dict[str, Counter[int]]]] = deque(maxlen=POINTS_MAX)
+        """What all nodes together have counted between a reading and the one before."""
         self._points: deque[dict[str, float | None]] = deque(maxlen=POINTS_MAX)
         self._errors: deque[tuple[float, Counter[str]]] = deque(maxlen=POINTS_MAX)
 
-    @property
-    def latest(self) -> Readings:
-        return self._readings[-1][1] if self._readings else {}
-
     def add(self, now: float, readings: Readings, *, hints: int) -> None:
         """Add the readings of one moment, and how many hints wait for all nodes."""
-        if self._readings:
-            then, before = self._readings[-1]
-            self._points.append(
-                {"time": now, "hints": hints, **figures(before, readings, elapsed_s=max(now - then, 0.001))}
-            )
+        if self._latest_time is not None:
+            before, elapsed_s = self.latest, max(now - self._latest_time, 0.001)
+            names = {name for reading in readings.values() for name in reading.latency}
+            self._histograms.append((now, {name: _counted(name, before, readings) for name in names}))
+            found = figures(before, readings, elapsed_s=elapsed_s) | self.percentiles(since=self._latest_time)
+            self._points.append({"time": now, "hints": hints, **found})
             self._errors.append((now, _new_errors(before, readings)))
-        self._readings.append((now, readings))
+        self.latest, self._latest_time = readings, now
 
     def series(self) -> dict[str, list[float | None]]:
         """Return each figure as a list, oldest first."""
@@ -131,15 +131,19 @@ class History:
 
     def latencies(self, name: str, *, since: float) -> list[tuple[int, int]]:
         """Return one histogram of all nodes together, of what has happened since a time, or in all of the history."""
-        return _counted(name, self._at(since), self.latest)
+        total: Counter[int] = Counter()
+        for time, histograms in self._histograms:
+            if time > since:
+                total.update(histograms.get(name))
+        return sorted(total.items())
 
     def percentiles(self, *, since: float) -> dict[str, float | None]:
-        return _percentiles(self._at(since), self.latest)
-
-    def _at(self, time: float) -> Readings:
-        """Return the last readings up to a time, or else the oldest ones."""
-        older = [readings for at, readings in self._readings if at <= time]
-        return older[-1] if older else self._readings[0][1] if self._readings else {}
+        histograms = {kind: self.latencies(kind, since=since) for kind in ("reads", "writes")}
+        return {
+            f"{kind}_{label}_ms": _quantile_ms(histograms[kind], ratio)
+            for kind in histograms
+            for label, ratio in PERCENTILES
+        }
 
 
 def figures(before: Readings, now: Readings, *, elapsed_s: float) -> dict[str, float | None]:
@@ -153,7 +157,7 @@ def figures(before: Readings, now: Readings, *, elapsed_s: float) -> dict[str, f
     found["lag_ms"] = max(lags_ms, default=None)
     free_bytes = [reading.free_disk_bytes() for reading in now.values()]
     found["free_disk_bytes"] = min((each for each in free_bytes if each is not None), default=None)
-    return found | _percentiles(before, now)
+    return found
 
 
 def _new_errors(before: Readings, now: Readings) -> Counter[str]:
@@ -162,15 +166,6 @@ def _new_errors(before: Readings, now: Readings) -> Counter[str]:
         counted = now[node].errors()
         total += counted if _has_restarted(before[node], now[node]) else counted - before[node].errors()
     return total
-
-
-def _percentiles(before: Readings, now: Readings) -> dict[str, float | None]:
-    histograms = {kind: _counted(kind, before, now) for kind in ("reads", "writes")}
-    return {
-        f"{kind}_{label}_ms": _quantile_ms(histograms[kind], ratio)
-        for kind in histograms
-        for label, ratio in PERCENTILES
-    }
 
 
 def separated(readings: Readings) -> list[tuple[str, str]]:
@@ -206,7 +201,7 @@ def _growth(before: Reading | None, now: Reading, fields: Iterable[str]) -> floa
     return max(now.total(fields) - (0 if _has_restarted(before, now) else before.total(fields)), 0)
 
 
-def _counted(name: str, before: Readings, now: Readings) -> list[tuple[int, int]]:
+def _counted(name: str, before: Readings, now: Readings) -> Counter[int]:
     total: Counter[int] = Counter()
     for node, reading in now.items():
         earlier = before.get(node)
@@ -216,4 +211,4 @@ def _counted(name: str, before: Readings, now: Readings) -> list[tuple[int, int]
             total += (
                 counted if _has_restarted(earlier, reading) else counted - Counter(dict(earlier.latency.get(name, ())))
             )
-    return sorted(total.items())
+    return total

@@ -12,7 +12,8 @@ import contextlib
 import random
 import time
 import traceback
-from collections.abc import Callable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -31,6 +32,10 @@ from respkv.commands.cluster.reports import Database, Node, Status
 
 INTERVAL_S: Final = 2.0
 TIMEOUT_S: Final = 1.5
+READERS_MAX: Final = 64
+"""How many nodes are read at once. A node that hangs occupies a thread until the timeout."""
+ATTEMPTS_MAX: Final = 8
+"""How many nodes are tried in turn for one command. Each sample reads all nodes, so it finds any other that answers."""
 PREDICT_EVERY_S: Final = 10.0
 MEASURED_S: Final = 60.0
 """The measured costs are those of this time, or of the time since the quorums were changed."""
@@ -58,6 +63,17 @@ def _status_of(ask: Callable[..., Any]) -> Status:
     return msgspec.json.decode(ask("RESPKV", "STATUS"), type=Status)
 
 
+def in_asking_order(nodes: Sequence[Node], *, answering: Collection[str]) -> list[Node]:
+    """Put the nodes that have just answered first. Zones take turns, so that a lost one costs few timeouts."""
+    seen: Counter[tuple[bool, bool, str, str]] = Counter()
+    ranks = {}
+    for node in nodes:
+        group = (node.id not in answering, node.state == "down", node.region, node.zone)
+        seen[group] += 1
+        ranks[node.id] = (*group[:2], seen[group])
+    return sorted((node for node in nodes if not node.has_left), key=lambda node: ranks[node.id])
+
+
 class Sampler:
     """What is known about the cluster."""
 
@@ -82,6 +98,8 @@ class Sampler:
         self._holders: dict[str, tuple[object, Holders]] = {}
         """For each region the state of the cluster for which they were asked, and the answer."""
         self._rng = random.Random()
+        # With the default limiter, nodes that hang would also delay the requests of the page.
+        self._readers = trio.CapacityLimiter(READERS_MAX)
 
     def client_of(self, host: str, port: int, database: int = 0) -> Any:
         """Return the redis-py client for a node. Threads can share it."""
@@ -94,10 +112,9 @@ class Sampler:
 
     def ask(self, *words: str | bytes, database: int = 0) -> Any:
         """Run a command on the first node that answers. Raises one of `FAILURES` if none does."""
-        present = sorted((node for node in self.nodes if not node.has_left), key=lambda node: node.state == "down")
-        known = [(node.host, node.port) for node in present]
+        known = [(node.host, node.port) for node in in_asking_order(self.nodes, answering=self.history.latest)]
         problems: list[Exception] = []
-        for place in dict.fromkeys([(self.address.host, self.address.port), *known]):
+        for place in list(dict.fromkeys([(self.address.host, self.address.port), *known]))[:ATTEMPTS_MAX]:
             try:
                 return self.client_of(*place, database).execute_command(*words)
             except (redis.ConnectionError, redis.TimeoutError, OSError) as error:
@@ -231,7 +248,7 @@ class Sampler:
             return Reading(info, report_of(client, dict[str, list[tuple[int, int]]], "LATENCY"))
 
         try:
-            reading = await trio.to_thread.run_sync(read)
+            reading = await trio.to_thread.run_sync(read, limiter=self._readers)
         except FAILURES:
             return
         # After a disk was lost, another node has this address.

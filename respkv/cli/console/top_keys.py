@@ -9,7 +9,7 @@ import redis
 import trio
 from starlette.requests import Request
 
-from respkv.cli.console.sampler import Sampler
+from respkv.cli.console.sampler import ATTEMPTS_MAX, Sampler, in_asking_order
 from respkv.client.connection import connect
 
 
@@ -22,9 +22,10 @@ async def top_keys(sampler: Sampler, subcommand: str, request: Request) -> objec
 
 def _ask(sampler: Sampler, words: list[str]) -> Any:
     """Ask the console's node, or else one that is up. The sampler's connections time out before the reply comes."""
-    others = [sampler.address.at(node.host, node.port) for node in sampler.nodes if node.state == "up"]
+    nodes = in_asking_order(sampler.nodes, answering=sampler.history.latest)
+    others = [sampler.address.at(node.host, node.port) for node in nodes if node.state == "up"]
     problems: list[Exception] = []
-    for address in [sampler.address, *others]:
+    for address in [sampler.address, *others][:ATTEMPTS_MAX]:
         try:
             with connect(address) as client:
                 return client.execute_command(*words)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from functools import cache
 from itertools import product
 from typing import Final, Literal
 
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 
 from respkv.cli.console.views import Picture
 from respkv.cli.fitness_warnings import harms_commands
+from respkv.cli.node_lists import SMALL_CLUSTER_MAX
 from respkv.cli.status_warnings import release_notes, warnings
 from respkv.client.units import show_count, show_databases, show_nodes
 from respkv.cluster.published import refuses_scripts
@@ -76,15 +78,29 @@ def _cuts(present: Sequence[Node], separated: Sequence[tuple[str, str]]) -> list
     def running_in(region: str) -> list[str]:
         return [node.id for node in present if node.region == region and node.state != "down"]
 
+    @cache
+    def are_apart(*regions: str) -> bool:
+        return all(frozenset(pair) in apart for pair in product(*map(running_in, regions)))
+
     def sides(one: Node, other: Node) -> str:
-        pairs = product(running_in(one.region), running_in(other.region))
-        are_regions = one.region != other.region and all(frozenset(pair) in apart for pair in pairs)
+        are_regions = one.region != other.region and are_apart(one.region, other.region)
         return " and ".join(sorted((one.region, other.region) if are_regions else (one.name, other.name)))
 
-    found = sorted({sides(nodes[one], nodes[other]) for one, other in separated if one in nodes and other in nodes})
+    pairs = [(nodes[one], nodes[other]) for one, other in separated if one in nodes and other in nodes]
+    found = sorted({sides(*pair) for pair in pairs})
     if len(found) > CUTS_SHOWN_MAX:
-        return [f"Network partition: {len(found)} pairs of nodes cannot reach each other"]
+        return [f"Network partition: {len(found)} pairs of nodes cannot reach each other{_place_of(pairs, present)}"]
     return [f"{each} cannot reach each other" for each in found]
+
+
+def _place_of(pairs: Sequence[tuple[Node, Node]], present: Sequence[Node]) -> str:
+    """In a large cluster, name the node or the zones that all pairs have on one side."""
+    if len(present) <= SMALL_CLUSTER_MAX:
+        return ""
+    if names := set.intersection(*({one.name, other.name} for one, other in pairs)):
+        return f", all with {min(names)}"
+    zones = sorted(set.intersection(*({one.zone} ^ {other.zone} for one, other in pairs)) - {""})
+    return f", all between zone {zones[0]} and {f'zone {zones[1]}' if zones[1:] else 'other zones'}" if zones else ""
 
 
 def _absences(status: Status, present: Sequence[Node]) -> list[str]:

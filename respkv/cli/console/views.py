@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from respkv.cli.node_lists import show_names
 from respkv.commands.cluster.reports import Database, Margin, Node, Status
 
 
@@ -72,7 +73,7 @@ def _side_of(view: Status) -> list[Node]:
 
 def _place_of(view: Status, views: Sequence[Status]) -> str:
     is_whole_region = sum(each.cluster.region == view.cluster.region for each in views) == 1
-    return f"in {view.cluster.region}" if is_whole_region else f"on {', '.join(node.name for node in _side_of(view))}"
+    return f"in {view.cluster.region}" if is_whole_region else f"on {show_names(node.name for node in _side_of(view))}"
 
 
 def _without_quorum(view: Status) -> set[int]:

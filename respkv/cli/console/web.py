@@ -38,6 +38,7 @@ from respkv.cli.console.sampler import FAILURES, Sampler
 from respkv.cli.console.top_keys import top_keys
 from respkv.cli.console.verdict import judge
 from respkv.cli.local_cluster import is_taken
+from respkv.cli.node_lists import in_shown_order
 from respkv.cli.output import EXIT_OK, addressed
 from respkv.cli.status_summary import summary
 from respkv.client.connection import LOOPBACK, Address, connect, explained, report_of
@@ -116,6 +117,7 @@ class Console:
         return {
             "problem": sampler.problem,
             "status": sampler.status,
+            "node_order": [node.id for node in in_shown_order(sampler.nodes)],
             "verdict": verdict,
             "notes": verdict.notes if verdict and not sampler.problem else [],
             "summary": summary(picture.status) if picture else [],

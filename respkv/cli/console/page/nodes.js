@@ -4,6 +4,7 @@
 import { bytes, confirmed, count, find, make, percent, setText } from "./dom.js";
 
 const CHANGING_MS = 20000, COLOURS = 10;
+export const NAMED_MAX = 10;
 
 let nodes = [];
 const colours = new Map();
@@ -71,7 +72,7 @@ function riskOf(node) {
   const { r, w } = data.status.cluster, where = data.status.regions.length ? ` in ${node.region}` : "";
   const others = nodes.filter((each) => each.id !== node.id && each.region === node.region && each.standing === "member");
   const down = others.filter((each) => each.state === "down" || changing.has(each.id)), left = others.length - down.length;
-  const already = down.length ? `${down.map(nameOf).join(", ")} ${down.length === 1 ? "is" : "are"} down already. ` : "";
+  const already = down.length ? `${down.length > NAMED_MAX ? `${down.length} nodes` : down.map(nameOf).join(", ")} ${down.length === 1 ? "is" : "are"} down already. ` : "";
   const few = left === 0 ? `No node stays up${where}.` : `Only ${left} ${left === 1 ? "node stays" : "nodes stay"} up${where}, too few for R=${r} W=${w}.`;
   return already + (left < Math.max(r, w) ? few : "");
 }
@@ -97,7 +98,6 @@ function makeRow({ id, name }) {
   const button = (action, text) => make("button", { onclick: () => act(id, action), "aria-label": `${action} ${name}` }, text);
   const buttons = { stop: button("stop", "Stop"), kill: button("kill", "Kill"), start: button("start", "Start") };
   const row = make("tr", {}, ...cells, make("td", { class: "actions" }, ...Object.values(buttons)));
-  find("nodes").tBodies[0].append(row);
   return { row, cells, buttons };
 }
 
@@ -108,9 +108,11 @@ export function showNodes(latest, requestAction) {
   find("nodes").tHead.replaceChildren(make("tr", {}, ...COLUMNS.map(({ title, style }, index) =>
     make("th", { class: style.replace(/name|state/, ""), hidden: areHidden[index] }, title)), make("th")));
   for (const [id, { row }] of rows) if (!nodeOf(id)) (row.remove(), rows.delete(id));
-  for (const node of nodes) {
+  const body = find("nodes").tBodies[0], focused = document.activeElement;
+  for (const [place, node] of data.node_order.map(nodeOf).entries()) {
     if (!rows.has(node.id)) rows.set(node.id, makeRow(node));
     const { row, cells, buttons } = rows.get(node.id);
+    if (body.rows[place] !== row) body.insertBefore(row, body.rows[place] ?? null);
     row.className = `${stateOf(node)} ${colourOf(node)}${shownState(node) === stateOf(node) ? "" : " change"}`;
     COLUMNS.forEach(({ text, tip, isShort }, index) => {
       setText(cells[index], text(node));
@@ -121,4 +123,6 @@ export function showNodes(latest, requestAction) {
     buttons.stop.hidden = buttons.kill.hidden = !isOurs || isDown;
     buttons.start.hidden = !isOurs || !isDown;
   }
+  // A row that is moved loses the focus.
+  if (focused !== document.activeElement) focused.focus({ preventScroll: true });
 }

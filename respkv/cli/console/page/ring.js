@@ -3,10 +3,10 @@
 // So the partitions that a node owns are drawn as one arc.
 
 import { make, percent } from "./dom.js";
-import { colourOf, describe, nameOf, nodeOf, stateOf } from "./nodes.js";
+import { NAMED_MAX, colourOf, describe, nameOf, nodeOf, stateOf } from "./nodes.js";
 
 const WIDTH = 350, HEIGHT = 316, BAND = 80, INSIDE = 71, ZONES = 94, NODES = [134, 127];
-const SLOTS = 16384, DATABASES = 16, NAMED_MAX = 10;
+const SLOTS = 16384, DATABASES = 16, CUTS_MAX = 45;
 
 function at(turn, across, up = across) {
   const angle = turn * 2 * Math.PI - Math.PI / 2;
@@ -28,7 +28,14 @@ function placesOf(nodes) {
 function drawGroups(places, groupOf) {
   const groups = new Map(), margin = 0.42 / places.size;
   for (const { node, turn } of places.values()) groups.set(groupOf(node), [...groups.get(groupOf(node)) ?? [], turn]);
-  return groups.size < 2 ? [] : [...groups.values()].map((turns) => make("path", { class: "zone", d: arc(turns[0] - margin, turns.at(-1) + margin, ZONES) }));
+  if (groups.size < 2) return [];
+  const arcs = [...groups.values()].map((turns) => make("path", { class: "zone", d: arc(turns[0] - margin, turns.at(-1) + margin, ZONES) }));
+  if (places.size <= NAMED_MAX || groups.size > NAMED_MAX) return arcs;
+  // Nodes without names have no captions that would tell their group.
+  return [...arcs, ...[...groups].map(([name, turns]) => {
+    const turn = (turns[0] + turns.at(-1)) / 2, [x, y] = at(turn, ZONES + 12), isBelow = turn > 0.25 && turn < 0.75;
+    return make("text", { x, y, class: "quiet", transform: `rotate(${turn * 360 + (isBelow ? 180 : 0)} ${x} ${y})` }, name);
+  })];
 }
 
 // The key lies on the arc of its first replica, in each region.
@@ -59,10 +66,10 @@ function linesAbout(node, holders, databases) {
 }
 
 function drawNode({ node, turn }, { isNamed, group, isChosen, rank, choose }) {
-  const state = stateOf(node), [x, y] = at(turn, ...NODES), [width, height] = isNamed ? [74, 22] : [12, 12];
+  const state = stateOf(node), [x, y] = at(turn, ...NODES), [width, height] = isNamed ? [74, 22] : [10, 10];
   const caption = isNamed ? [group, state === "up" ? "" : state].filter((text) => text).join(", ") : "";
   const element = make("g", {
-    class: `node ${state} ${colourOf(node)}${isChosen ? " chosen" : ""}`, tabindex: 0, role: "button", "data-node": node.id,
+    class: `node ${state} ${colourOf(node)}${isChosen ? " chosen" : ""}${isNamed ? "" : " dot"}`, tabindex: 0, role: "button", "data-node": node.id,
     "aria-pressed": String(isChosen), "aria-label": `${nameOf(node)}, ${state}`,
     onclick: () => choose(node.id),
     onkeydown: (event) => {
@@ -71,7 +78,7 @@ function drawNode({ node, turn }, { isNamed, group, isChosen, rank, choose }) {
       choose(node.id);
     },
   },
-  make("title", {}, describe(node)),
+  make("title", {}, isNamed ? describe(node) : `${describe(node)}, ${state}`),
   make("rect", { x: x - width / 2, y: y - height / 2, width, height, rx: height / 2 }),
   make("text", { x, y, class: "name" }, isNamed ? nameOf(node) : ""),
   make("text", { x, y: y < HEIGHT / 2 - 1 ? y - 20 : y + 20, class: "quiet halo" }, caption));
@@ -93,8 +100,10 @@ export function drawRing(place, { nodes, copies, holders, databases, separated, 
     svg.append(make("path", { class: style, d: arc(from, from + length, BAND) }));
   }
   svg.append(...drawGroups(places, groupOf));
-  for (const pair of separated.filter((ids) => ids.every((id) => places.has(id)))) {
-    svg.append(make("path", { class: "cut", d: `M${pair.map((id) => at(places.get(id).turn, INSIDE)).join("L")}` }));
+  // A partition between zones has hundreds of pairs, whose lines would fill the ring. A sample of them shows its sides.
+  const cuts = separated.filter((ids) => ids.every((id) => places.has(id))), step = Math.ceil(cuts.length / CUTS_MAX);
+  for (const pair of cuts.filter((_, index) => index % step === 0)) {
+    svg.append(make("path", { class: cuts.length > NAMED_MAX ? "cut many" : "cut", d: `M${pair.map((id) => at(places.get(id).turn, INSIDE)).join("L")}` }));
   }
   if (found) svg.append(...drawWays(places, found, rankOf));
   else {
