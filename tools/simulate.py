@@ -9,6 +9,7 @@ python tools/simulate.py --seeds 1:200 --mixed            # seeds that draw all 
 python tools/simulate.py --seeds 1:200 --mixed --paged    # seeds of any kind, with mostly large collections
 python tools/simulate.py --seeds 1:200 --operator         # seeds in which an operator changes files and nodes
 python tools/simulate.py --seeds 1:200 --gray             # seeds with one gray failure, and checks while it lasts
+python tools/simulate.py --seeds 1:3 --gray --nodes 24    # the same on a large cluster (see also large_cluster.py)
 python tools/simulate.py --seeds 1:200 --pipelines        # short seeds that check the order of pipelines
 python tools/simulate.py --coverage                       # check that all features, faults and their pairs happen
 python tools/simulate.py --planted                        # check that planted bugs are found
@@ -68,6 +69,9 @@ if "--planted" in sys.argv:
 
 VIOLATION_CHARACTERS_MAX = 5000
 TRACE_LINES = 150
+NODES_MAX = 64
+SMALL_NODES_MAX = 9
+"""Up to this `--nodes`, a seed keeps its ring, and features that need another number of nodes get it."""
 PLANTED_SEEDS_MAX = 120
 RARE_SEEDS_MAX = 1000
 """For bugs that need two features and have no scene. The rarest show in less than one of a hundred seeds."""
@@ -81,6 +85,20 @@ def seed_range(text: str) -> range:
     """Parse `A:B`, which means A to B - 1, or a single seed."""
     first, colon, last = text.partition(":")
     return range(int(first), int(last) if colon else int(first) + 1)
+
+
+def enlarged(scenario: Scenario, nodes: int) -> Scenario:
+    """Return a scenario with this many nodes, even if its features have drawn another number.
+
+    The ring gets at least two partitions for each node. The first region gets the additional nodes.
+    """
+    added = nodes - scenario.nodes
+    return replace(
+        scenario,
+        nodes=nodes,
+        ring_size=max(scenario.ring_size, 1 << (2 * nodes - 1).bit_length()),
+        regions=scenario.regions[:1] * added + scenario.regions,
+    )
 
 
 def play_seed(seed: int, options: argparse.Namespace, *, keep_trace: bool = False) -> tuple[Verdict, float]:
@@ -100,6 +118,7 @@ def play_seed(seed: int, options: argparse.Namespace, *, keep_trace: bool = Fals
         scenario = draw_mixed(seed, forced=[Feature(name) for name in options.forced])
     else:
         scenario = draw(seed, nodes=options.nodes, forced=options.forced)
+    scenario = enlarged(scenario, options.nodes) if (options.nodes or 0) > SMALL_NODES_MAX else scenario
     scenario = mostly_collections(scenario) if options.paged else scenario
     scenario = replace(scenario, machines=()) if options.no_machines else scenario
     verdict = play(scenario.without_backups() if options.no_backups else scenario, keep_trace=keep_trace)
@@ -260,7 +279,11 @@ def build_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--seed", type=int, metavar="N", help="play one seed twice and compare the runs")
     parser.add_argument(
-        "--nodes", type=int, choices=range(1, 10), metavar="N", help="use this many nodes, whatever the seed says"
+        "--nodes",
+        type=int,
+        choices=range(1, NODES_MAX + 1),
+        metavar="N",
+        help=f"use this many nodes, up to {NODES_MAX}",
     )
     kinds = parser.add_mutually_exclusive_group()
     kinds.add_argument("--linearizable", action="store_true", help="play short seeds with a linearizable database")

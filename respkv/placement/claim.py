@@ -251,6 +251,8 @@ class Plan:
             if sharing := [place for place in replicas if sites.count(self._site_of[place]) > self._machine_limit]:
                 return sharing
         zones = [self._zone_of[place] for place in replicas]
+        if len(set(zones)) == len(zones) <= self._replica_count:
+            return []
         crowded = [place for place, zone in zip(replicas, zones, strict=True) if zones.count(zone) > self._zone_limit]
         return crowded or (replicas if len(replicas) > self._replica_count else [])
 
@@ -389,12 +391,12 @@ class Plan:
 
     def _spread_owners_in_runs(self, runs: Runs) -> Iterator[None]:
         """Like `_spread_owners`, but shift the ends of runs, and split a run only when that no longer helps."""
-        owned = Counter(replicas[0] for replicas in self._sets)
+        owned, shares = Counter(replicas[0] for replicas in self._sets), self._shares
 
         def ratio(partition: int, taker: int) -> float:
             """Return a number above 1 if the owners are more even when another replica owns a partition."""
             owner = self._sets[partition][0]
-            return (owned[owner] / self._shares[owner]) / ((owned[taker] + 1) / self._shares[taker])
+            return (owned[owner] / shares[owner]) / ((owned[taker] + 1) / shares[taker])
 
         def hand_over(end: int, replicas: list[int]) -> None:
             for partition in runs.starting_at(end):
@@ -412,8 +414,8 @@ class Plan:
                     yield
                 for taker in self._sets[end][1:]:
                     if (gain := ratio(end, taker)) > 1:
-                        replicas = runs.led_by(taker, end)
-                        if runs.added_by(end, replicas) <= 0:
+                        replicas, added = runs.with_owner(taker, end)
+                        if added <= 0:
                             hand_over(end, replicas)
                             has_shifted = True
                             break
@@ -444,18 +446,20 @@ def first_sets(nodes: Sequence[Candidate], *, ring_size: int, replica_count: int
     held = dict.fromkeys(shares, 0.0)
     owed = _owed_to_machines(shares, sites, ring_size) if 1 < machine_limit < zone_limit else {}
     sets = []
+    empty_zones, empty_sites = {node.zone: zone_limit for node in nodes}, dict.fromkeys(sites, machine_limit)
     for _ in range(ring_size):
         emptiest_first = sorted(shares, key=lambda place: (held[place], rng.random()))
-        room = dict.fromkeys((node.zone for node in nodes), zone_limit)
-        site_room = dict.fromkeys(sites, machine_limit)
+        room, site_room = empty_zones.copy(), empty_sites.copy()
         chosen: list[int] = []
         for place in _owed_first(emptiest_first, sites, owed):
             zone = nodes[place].zone
-            if room[zone] and site_room[sites[place]] and len(chosen) < replica_count:
+            if room[zone] and site_room[sites[place]]:
                 room[zone] -= 1
                 site_room[sites[place]] -= 1
                 chosen.append(place)
                 held[place] += 1 / shares[place]
+                if len(chosen) == replica_count:
+                    break
         sets.append(tuple(chosen))
     return Plan(sets, nodes, replica_count=replica_count, rng=rng).complete()
 

@@ -28,6 +28,8 @@ class Runs:
     def __init__(self, sets: list[list[int]]) -> None:
         self._sets = sets
         self._changed: set[int] = set()
+        self._with_owner: dict[int, dict[int, tuple[list[int], int]]] = {}
+        """What `with_owner` has returned for each partition, until it or a neighbour changes."""
         self.ends: set[int] = set()
         """The first and the last partition of each run."""
 
@@ -42,13 +44,22 @@ class Runs:
         self._changed.add(partition)
         for each in range(max(partition - 1, 0), min(partition + 2, len(self._sets))):
             self.look_at(each)
+            self._with_owner.pop(each, None)
 
     def added_by(self, partition: int, replicas: list[int]) -> int:
         """Return how many more runs there are if a partition gets other replicas. It can be negative."""
         neighbours = self._neighbours(partition)
         return neighbours.count(self._sets[partition]) - neighbours.count(replicas)
 
-    def led_by(self, owner: int, partition: int) -> list[int]:
+    def with_owner(self, owner: int, partition: int) -> tuple[list[int], int]:
+        """Return the replicas of a partition with another owner, and how many runs that adds."""
+        known = self._with_owner.setdefault(partition, {})
+        if owner not in known:
+            replicas = self._led_by(owner, partition)
+            known[owner] = replicas, self.added_by(partition, replicas)
+        return known[owner]
+
+    def _led_by(self, owner: int, partition: int) -> list[int]:
         """Return the replicas of a partition with another owner, in the order of a neighbour if one has them."""
         replicas = self._sets[partition]
         for neighbour in self._neighbours(partition):

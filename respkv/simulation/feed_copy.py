@@ -24,6 +24,10 @@ from respkv.versions.records import ABSENT, describe, is_collection
 
 CHECKS_PER_AUDIT: Final = 200
 """The keys that are not in memory are compared with the tables once in this many checks."""
+PARTITIONS_MAX: Final = 2000
+CHECKS_PER_COMPARISON: Final = 20
+"""With more partitions, as at the default `ring-size`, comparing their dictionaries costs more than most turns do. They
+are then compared once in this many checks."""
 
 _head_of: Final = attrgetter("expiry", "context.floor", "context.intervals")
 
@@ -42,6 +46,7 @@ class FeedCopy:
         self._open: dict[bytes, tuple[Any, ...]] = {}
         """The store's dictionaries and open collections, as they were when they last equalled the copy."""
         self._checks_count = 0
+        self._period = CHECKS_PER_COMPARISON if len(store.shards) > PARTITIONS_MAX else 1
         for key in disk.row_keys().union(*store.shards):
             partition = store.partition(key)
             self._records[key] = without_flushed(self._stored(partition, key), store.flush_stamps[partition])
@@ -68,7 +73,7 @@ class FeedCopy:
 
     def check(self) -> None:
         store = self._store
-        if store.shards != self._shards:
+        if not self._checks_count % self._period and store.shards != self._shards:
             self._compare(list(self._replaced_keys()))
         opened = store.elements.view()
         if opened or self._open:

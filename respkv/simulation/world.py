@@ -29,6 +29,8 @@ EARLY_S = 1.5
 """A mixed seed begins its changes of the ring within this time. So partitions move while its short load lasts, and
 often when a long absence begins."""
 STEP_S = 0.1
+LARGE_CLUSTER = 16
+"""No seed draws this many nodes by itself."""
 CLIENT_DELAY_S = (0.00005, 0.0004)
 
 
@@ -86,8 +88,10 @@ class World:
             self.history.allow_eviction(scenario.prefix(scenario.cache))
 
     def start(self) -> None:
+        """Start the founders. In a large cluster they start at once, so that fewer turns are needed."""
+        latest_s = 0.0 if self.scenario.nodes >= LARGE_CLUSTER else 0.3
         for process in self.processes[: self._founders_count]:
-            self.schedule.after(self.rng.uniform(0.0, 0.3), process.start)
+            self.schedule.after(self.rng.uniform(0.0, latest_s), process.start)
 
     def grow(self) -> None:
         """Start the other nodes during the load."""

@@ -16,6 +16,16 @@ FIRST_SEED = 201
 """Other tests play the lower ones."""
 
 
+def play_seeds(options):
+    """Check that the seeds pass, and return the line that each has printed."""
+    command = [sys.executable, "tools/simulate.py", "--processes", "1", "--verbose", *options.split()]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    lines = [line for line in done.stdout.splitlines() if line.startswith("seed ")]
+    print(*lines, sep="\n")  # noqa: T201 - `-rP` shows the digests
+    return lines
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
@@ -26,9 +36,11 @@ FIRST_SEED = 201
     ],
 )
 def test_seeds(options):
-    command = [sys.executable, "tools/simulate.py", "--processes", "1", "--verbose", *options.split()]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-    lines = [line for line in done.stdout.splitlines() if line.startswith("seed ")]
-    assert len(lines) == SEEDS_IN_A_TEST
-    print(*lines, sep="\n")  # noqa: T201 - `-rP` shows the digests
+    assert len(play_seeds(options)) == SEEDS_IN_A_TEST
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["hang", "crash"])
+def test_gray_failures_on_24_nodes(fault):
+    (line,) = play_seeds(f"--seeds {FIRST_SEED + 1} --gray --with {fault} --nodes 24")
+    assert f" 24 nodes, {fault}," in line
