@@ -5,6 +5,7 @@
     python tools/benchmark.py --loads         caches, queues, scans, YCSB, Celery: processor time, latency, memory
     python tools/benchmark.py --sweep         the CPU time of every command, with 100 and with 10,000 elements
     python tools/benchmark.py --idle          what idling and a request cost with 1, 3, 9 and 32 nodes
+    python tools/benchmark.py --more-nodes    the CPU time of turns on 3, 16 and 64 simulated nodes; --plot draws it
     python tools/benchmark.py --large         a million elements in one key: cost of one more, memory, stalls, a restart
     python tools/benchmark.py --bitmaps       one SETBIT on 1 KB and on 4 MB, and one PFADD
     python tools/benchmark.py --cjson         the processor time of decoding and encoding JSON in a script
@@ -65,6 +66,7 @@ from tools.benchmarks import (  # noqa: E402
     json_scripts,
     large,
     linearizable,
+    more_nodes,
     operations,
     publish,
     repair,
@@ -221,7 +223,7 @@ def _arguments() -> argparse.Namespace:
         "--scale",
         type=float,
         default=1,
-        help="of --loads, --regions, --follow, --backups, --documents, --restore, --moves, --shards",
+        help="of --loads, --regions, --follow, --backups, --documents, --restore, --moves, --shards, --more-nodes",
     )
     parser.add_argument("--nodes", type=int, action="append", help="cluster sizes to measure (default 1 and 3)")
     parser.add_argument("--json", type=Path, help="also write the figures to this file")
@@ -231,6 +233,8 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--restore", nargs="?", const="", metavar="ROWS", help="all rows, or those with this text")
     parser.add_argument("--follow", action="store_true")
     parser.add_argument("--shards", nargs="*", type=int, choices=shards.SHARDS, help="all numbers of shards, or these")
+    parser.add_argument("--more-nodes", action="store_true")
+    parser.add_argument("--plot", type=Path, help="of --more-nodes: also write an SVG to this file")
     parser.add_argument("--test", action="append", choices=PLAIN + TYPES, help="measure only these")
     for name, measurement in MEASUREMENTS.items():
         parser.add_argument(f"--{name}", action="append_const", dest="chosen", const=measurement)
@@ -241,6 +245,10 @@ def _arguments() -> argparse.Namespace:
     arguments = parser.parse_args()
     if arguments.rounds < 1 or arguments.scale <= 0:
         parser.error("--rounds and --scale must be above 0")
+    if arguments.plot and not arguments.more_nodes:
+        parser.error("--plot needs --more-nodes")
+    if arguments.more_nodes and arguments.nodes and (len(set(arguments.nodes)) < 2 or min(arguments.nodes) < 1):
+        parser.error("--more-nodes compares at least two different --nodes, each above 0")
     return arguments
 
 
@@ -267,6 +275,10 @@ def main() -> None:
         return
     if arguments.follow:
         sys.exit(0 if follow.run(arguments.scale) else 1)
+    if arguments.more_nodes:
+        sizes = sorted(set(arguments.nodes or more_nodes.SIZES))
+        costs = more_nodes.measure(sizes, rounds=arguments.rounds, scale=arguments.scale)
+        sys.exit(0 if more_nodes.report(costs, arguments.plot) else 1)
     if arguments.chosen:
         for measurement in arguments.chosen:
             measurement()

@@ -14,6 +14,7 @@ commands.
 `recall` is a program of its own, which compares approximate with exact vector search.
 `cache` measures the hit rate of a cache, and whether its memory and its disk level off.
 `follow` measures how long writers stop when a Redis moves in.
+`more_nodes` prints and plots what `turn_costs` measures on large simulated clusters.
 `size/` measures nodes with much more data than memory, and how that data moves.
 `regions/` measures regions behind a slow link.
 """
