@@ -6,6 +6,7 @@ A seed decides everything, so each failure can be repeated.
 `network`     links between nodes, which can be slow, cut or reset
 `disk`        the log, tables and files of a node, and what is left of them after a crash
 `process`     a machine that runs a node: it delivers what arrives, runs turns, and starts, stops and dies
+`overload`    what a turn costs, and when a process gets the processor of a busy machine
 `world`       the cluster: processes, network and clocks
 `scenario`    the size and settings of the cluster, the faults and the load, and which promises hold with them
 `seeds`       what a seed means: how its scenario is drawn
