@@ -40,7 +40,7 @@ def test_seeds(options):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", ["hang", "crash"])
-def test_gray_failures_on_24_nodes(fault):
-    (line,) = play_seeds(f"--seeds {FIRST_SEED + 1} --gray --with {fault} --nodes 24")
+@pytest.mark.parametrize(("fault", "seed"), [("hang", 202), ("crash", 202), ("dead-link-in", 204)])
+def test_gray_failures_on_24_nodes(fault, seed):
+    (line,) = play_seeds(f"--seeds {seed} --gray --with {fault} --nodes 24")
     assert f" 24 nodes, {fault}," in line
