@@ -41,9 +41,9 @@ SHARDED: Final = PREFIX_START + bytes((SHARDED_NUMBER,))
 _ESCAPE: Final = PREFIX_START + bytes((ESCAPED,))
 
 
-def prefix_for(database: int, *, is_spread: bool) -> bytes:
-    """Return the prefix of a database. `is_spread` tells how the cluster keeps database 0."""
-    return SPREAD if is_spread and not database else PREFIX_START + bytes((database,))
+def prefix_for(database: int, *, is_distributed: bool) -> bytes:
+    """Return the prefix of a database. `is_distributed` tells how the cluster keeps database 0."""
+    return SPREAD if is_distributed and not database else PREFIX_START + bytes((database,))
 
 
 def is_shard(group: int) -> bool:
@@ -95,7 +95,7 @@ def begins_with_any(name: bytes, prefixes: list[bytes]) -> bool:
     return False
 
 
-def is_together(key: bytes) -> bool:
+def is_single_leader(key: bytes) -> bool:
     """Return whether a stored key belongs to a database that is together."""
     return has_prefix(key) and len(key) >= PREFIX_BYTES and key[NUMBER_AT] < _TOGETHER_END
 
@@ -127,7 +127,7 @@ def scope_of(key: bytes) -> bytes:
 
     It is empty for a key of the spread database that has no tag.
     """
-    if is_together(key):
+    if is_single_leader(key):
         return key[:PREFIX_BYTES]
     start = key.find(b"{")
     end = key.find(b"}", start) if start >= 0 else 0
@@ -136,4 +136,4 @@ def scope_of(key: bytes) -> bytes:
 
 def database_of(key: bytes) -> int:
     """Return the number of the database of a stored key, or of a prefix."""
-    return key[NUMBER_AT] % DATABASES if is_together(key) else 0
+    return key[NUMBER_AT] % DATABASES if is_single_leader(key) else 0

@@ -123,7 +123,7 @@ class LargeRun:
         """Yield the violations."""
         world = self._world
         world.start()
-        if obstacle := world.wait(lambda: world.unrest() if world.is_founded() else "it is not founded", REST_S):
+        if obstacle := world.wait(lambda: world.unrest() if world.is_bootstrapped() else "it is not founded", REST_S):
             yield f"{REST_S} s after the start: {obstacle}"
             return
         keys = [b"key%d" % number for number in range(KEYS)]

@@ -275,7 +275,7 @@ class LocalNode:
         """
         store = self.store
         places = [(store.partition(key), key) for key in keys]
-        cold = [] if store.residency.resident else [each for each in places if each[1] not in store.shards[each[0]]]
+        cold = [] if store.residency.resident else [each for each in places if each[1] not in store.partitions[each[0]]]
         found: dict[tuple[int, bytes], bytes | None] = {}
         if cold:
             read: Result[Sequence[bytes | None]] = Result()
@@ -283,7 +283,7 @@ class LocalNode:
             yield read
             rows = [identity(row) if row and is_root(row) else row for row in read.value]
             found = dict(zip(cold, rows, strict=True))
-        return [store.shards[each[0]].get(each[1], found.get(each) or ABSENT) for each in places]
+        return [store.partitions[each[0]].get(each[1], found.get(each) or ABSENT) for each in places]
 
     def take_new(self, pairs: list[bytes]) -> list[bytes]:
         """Write those of [key, record, ...] straight to the tables whose keys are new. Returns the pairs to merge."""

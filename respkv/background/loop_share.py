@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import Final
 
 USUAL_SHARE: Final = 0.1
-SURVEY_SHARE: Final = 0.65
+STARTUP_SCAN_SHARE: Final = 0.65
 """While the node surveys its tables. It is not ready before that ends, and writes add rows that it has to read."""
 PAYOFF: Final = 4
 """Other time counts this many times. So even during a survey, clients can use two thirds of the loop without a debt."""
@@ -33,12 +33,12 @@ class LoopShare:
         self._owed_s = 0.0
         self._noted_at = 0.0
 
-    def take(self, now: float, *, clients_s: float, is_surveying: bool) -> float:
+    def take(self, now: float, *, clients_s: float, is_scanning: bool) -> float:
         """Note that `clients_s` of the time since the last call went to clients, and return the time that is due now.
 
         The caller gives that time to background work. What is not needed expires.
         """
-        share = SURVEY_SHARE if is_surveying else USUAL_SHARE
+        share = STARTUP_SCAN_SHARE if is_scanning else USUAL_SHARE
         ratio = share / (1 - share)
         other_s, self._noted_at = max(now - self._noted_at - clients_s, 0.0), now
         owed_s = max(self._owed_s - PAYOFF * other_s, 0.0) + ratio * clients_s

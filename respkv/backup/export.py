@@ -46,7 +46,9 @@ def entries_of(cut: ConsistentCut, scratch: BinaryIO | None = None) -> Iterator[
         database = ring.layout.database(partition)
         is_linearizable = database in ring.linearizable
         group = ring.group_of(partition) if ring.shards else database
-        prefix = linearizable_prefix(group) if is_linearizable else prefix_for(database, is_spread=ring.is_spread)
+        prefix = (
+            linearizable_prefix(group) if is_linearizable else prefix_for(database, is_distributed=ring.is_distributed)
+        )
         entries = Entries(partition, database)
         left = _add_block(entries, block, prefix=prefix, now_ms=cut.wall_ms)
         if entries.count or entries.with_hidden_types:

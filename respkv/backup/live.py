@@ -23,7 +23,7 @@ from respkv.client.redis_node import REPEATED, RedisNode
 from respkv.client.units import show_duration
 from respkv.errors import DamageError, RefusedError, RespkvError
 from respkv.ids import NodeId
-from respkv.moments.taking import AWAY, BUSY, LEASE_S, NO_SHARE, RANGES_MAX, READ_BYTES_MAX, Moment
+from respkv.moments.taking import BUSY, LEASE_S, NO_SHARE, RANGES_MAX, READ_BYTES_MAX, UNREACHABLE, Moment
 
 POLL_S: Final = 0.05
 POLL_MAX_S: Final = 0.5
@@ -58,10 +58,12 @@ class LiveShares:
         """
         summaries = self._read_summaries(self._wait_for_sizes())
         cut = ConsistentCut(summaries, read=self.read) if summaries else None
-        refusals = {node: reason for node, reason in self.absent.items() if reason != AWAY}
-        lost = {node: self.absent[node] for node in self._moment.nodes if self.absent.get(node) in {AWAY, NO_SHARE}}
+        refusals = {node: reason for node, reason in self.absent.items() if reason != UNREACHABLE}
+        lost = {
+            node: self.absent[node] for node in self._moment.nodes if self.absent.get(node) in {UNREACHABLE, NO_SHARE}
+        }
         if cut is not None:
-            self.absent = {node: (self.absent | cut.left_out).get(node, AWAY) for node in cut.missing}
+            self.absent = {node: (self.absent | cut.left_out).get(node, UNREACHABLE) for node in cut.missing}
         if cut is None or cut.coverage < Coverage.WHOLE:
             if lost:
                 raise ShareLostError(show_reasons(lost))
@@ -100,7 +102,7 @@ class LiveShares:
         began = time.monotonic()
         while True:
             found = self._ask_sizes()
-            answers = {node: found.get(node, AWAY) for node in self._moment.nodes if node not in self.absent}
+            answers = {node: found.get(node, UNREACHABLE) for node in self._moment.nodes if node not in self.absent}
             self.absent |= {node: answer for node, answer in answers.items() if isinstance(answer, str)}
             sizes = {node: answer for node, answer in answers.items() if isinstance(answer, int)}
             if all(sizes.values()):

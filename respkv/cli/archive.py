@@ -199,7 +199,7 @@ def _print_configuration(moment: ArchivedMoment) -> int:
         if settings.value(directive) != defaults.value(directive):
             print(line_for(directive.name, directive.words(settings.value(directive))))
     # These directives are stored in the ring, not in the shared config.
-    if not cut.ring.is_spread:
+    if not cut.ring.is_distributed:
         print("cluster-enabled no")
     if cut.ring.shards or cut.ring.db0_shards != defaults.db0_shards:
         print(f"{SHARDS} {cut.ring.db0_shards}")

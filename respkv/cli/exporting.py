@@ -14,7 +14,7 @@ from respkv.cli.output import complain
 from respkv.client.connection import Address
 from respkv.client.redis_node import RedisNode
 from respkv.copying.export_target import Target
-from respkv.copying.follow.cluster_source import RIGHTS
+from respkv.copying.follow.cluster_source import PERMISSIONS
 from respkv.copying.follow.follower import Plan
 from respkv.databases import DATABASES
 from respkv.errors import RefusedError
@@ -96,7 +96,7 @@ def run_export(
 def _check_sides(cluster: RedisNode, target: Target) -> None:
     ours, theirs = cluster.info(), target.info()
     if not ours:
-        raise RefusedError(f"{cluster.address} does not answer INFO. {RIGHTS}")
+        raise RefusedError(f"{cluster.address} does not answer INFO. {PERMISSIONS}")
     if "respkv_version" not in ours:
         raise RefusedError(f"{cluster.address} is no node of respkv. --port names the cluster, and the URL the target")
     if not theirs:

@@ -79,7 +79,7 @@ def ask(target: RedisNode, numbers: Collection[int] | None, *, is_confirmed: boo
     if not counts and not indexes:
         return []
     for number in sorted({*counts, *indexes}):
-        _check_rights(target.in_database(number))
+        _check_permissions(target.in_database(number))
     if counts:
         shown = show_databases(counts)
         say(f"this deletes all {sum(counts.values())} keys in these databases of {target.address}: {shown}")
@@ -90,7 +90,7 @@ def ask(target: RedisNode, numbers: Collection[int] | None, *, is_confirmed: boo
     return [node for number in sorted({*counts, *indexes}) for node in databases[number].nodes]
 
 
-def _check_rights(target: RedisNode) -> None:
+def _check_permissions(target: RedisNode) -> None:
     """Refuse a user who may delete keys but not restore them. The empty payload is invalid, so nothing changes."""
     (reply,) = target.ask([b"RESTORE", b"any key", 0, b"", b"REPLACE"])
     if isinstance(reply, NoPermissionError) or is_unknown(reply):

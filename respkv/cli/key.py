@@ -77,7 +77,7 @@ def exit_code(whereabouts: Whereabouts) -> int:
 def headline(whereabouts: Whereabouts) -> RenderableType:
     """Format slot, partition and preference list. `respkv status` shows the addresses of the nodes."""
     names = ", ".join(node[:ID_DIGITS_SHOWN] for node in whereabouts.preference_list)
-    place = f"slot {whereabouts.slot}" if whereabouts.is_spread else f"database {whereabouts.database}"
+    place = f"slot {whereabouts.slot}" if whereabouts.is_distributed else f"database {whereabouts.database}"
     place += "" if whereabouts.shard is None else f"   shard {whereabouts.shard}"
     return Text(f"{printable(whereabouts.key)}: {place}   partition {whereabouts.partition}   preference list: {names}")
 

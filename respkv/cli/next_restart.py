@@ -169,8 +169,10 @@ def _obstacle_in(views: Sequence[View], *, unasked: Container[str]) -> str:
         for node in members:
             if problem := _problem_of(node):
                 return f"node {node.name} {problem}, as {name} sees it"
-            if node.name in unasked and (away := [each.name for each in members if each.name in node.cannot_reach]):
-                return f"node {node.name} cannot reach {show_names(away)}"
+            if node.name in unasked and (
+                unreachable := [each.name for each in members if each.name in node.cannot_reach]
+            ):
+                return f"node {node.name} cannot reach {show_names(unreachable)}"
         if (counting := int(view.fields["respkv_nodes_counting"])) < len(members):
             return f"node {name} counts only {counting} of {len(members)} nodes for quorums"
     return ""

@@ -390,7 +390,7 @@ def status_of(client: Any) -> Status:
 
 def part_of_data(plan: Plan, *, partitions: int, databases: list[int]) -> str:
     """Name some spread partitions and whole databases, or return an empty string if there are none."""
-    parts = [f"{show_share(partitions / plan.partitions)} of database 0"] if partitions and plan.is_spread else []
+    parts = [f"{show_share(partitions / plan.partitions)} of database 0"] if partitions and plan.is_distributed else []
     return " and ".join(parts + ([show_databases(databases)] if databases else []))
 
 
@@ -418,17 +418,17 @@ def plan_table(plan: Plan) -> list[RenderableType]:
     """Show how much each node holds before and after, and what is copied."""
     has_zones = any(share.zone for share in plan.nodes)
     has_databases = any(share.databases_before for share in plan.nodes)
-    titles = ["Holds", "Afterwards"] * plan.is_spread + ["Databases", "Afterwards"] * has_databases
+    titles = ["Holds", "Afterwards"] * plan.is_distributed + ["Databases", "Afterwards"] * has_databases
     has_regions = len({share.region for share in plan.nodes}) > 1
     grid = new_table(("Node", "Address", *["Region"] * has_regions, *["Zone"] * has_zones), titles)
     for share in plan.nodes:
         held = [show_share(count / plan.partitions) for count in (share.partitions_before, share.partitions_after)]
-        cells = held * plan.is_spread + [str(share.databases_before), str(share.databases_after)] * has_databases
+        cells = held * plan.is_distributed + [str(share.databases_before), str(share.databases_after)] * has_databases
         grid.add_row(share.name, share.address, *[share.region] * has_regions, *[share.zone or "-"] * has_zones, *cells)
     count, unit = (
         (plan.copies * plan.shards // plan.partitions, "shards") if plan.shards else (plan.copies, "partitions")
     )
-    copies = [f"{count} copies of {unit}"] * plan.is_spread
+    copies = [f"{count} copies of {unit}"] * plan.is_distributed
     copies += [f"{sum(plan.database_copies.values())} copies of databases"] * has_databases
     parts: list[RenderableType] = [grid, Text(f"{' and '.join(copies)} are made, with about {show_bytes(plan.bytes)}.")]
     if plan.database_copies:

@@ -149,7 +149,7 @@ def regions(status: Status) -> list[RenderableType]:
     grid = new_table(("Region",), ("Up", "Copies", "Keys", "Size", *(f"Lag to {name}" for name in names)))
     for region in status.regions:
         grid.add_row(
-            Text(region.name, style=STYLES["down"] if region.is_away else ""),
+            Text(region.name, style=STYLES["down"] if region.is_unreachable else ""),
             f"{region.up}/{region.nodes}",
             str(region.copies),
             show_count(region.keys),

@@ -268,8 +268,8 @@ class Supervisor:
             lines.append(f"  {own_command()} console -p {port}{password}")
         if self._cluster.has_all_ports:
             running = list(self._running)
-            is_spread = has_cluster_mode(self._cluster, running[0])
-            lines += ["", *urls_for_clients(self._cluster, running, is_spread=is_spread)]
+            is_distributed = has_cluster_mode(self._cluster, running[0])
+            lines += ["", *urls_for_clients(self._cluster, running, is_distributed=is_distributed)]
         if regions:
             far, cut = nodes[-1], shlex.quote(str(self._cluster.cut_path(regions[-1])))
             lines += [
@@ -299,7 +299,7 @@ class Supervisor:
             say(f"Still running, as this `respkv up` did not start them:\n{how_to_stop(others)}")
 
 
-def urls_for_clients(cluster: LocalCluster, running: list[NodeFolder], *, is_spread: bool) -> list[str]:
+def urls_for_clients(cluster: LocalCluster, running: list[NodeFolder], *, is_distributed: bool) -> list[str]:
     """Return the lines that say which URL suits which client. They name up to three nodes of the first region."""
     nodes = [node for node in running if node.region == running[0].region][:ADDRESSES_SHOWN]
     login = ":PASSWORD@" if cluster.address_of(nodes[0]).password else ""
@@ -309,7 +309,7 @@ def urls_for_clients(cluster: LocalCluster, running: list[NodeFolder], *, is_spr
         "a single server": f"redis://{login}{LOOPBACK}:{ports[STANDALONE][0]}/1",
         "Sentinel": f"redis-sentinel://{login}{sentinels}/1#db1    (the master of database 1 is db1)",
     }
-    if is_spread:
+    if is_distributed:
         urls["Redis Cluster"] = f"redis://{login}{LOOPBACK}:{ports[SHARD][0]}"
     return ["  client for       URL", *(f"  {kind:<15}  {url}" for kind, url in urls.items())]
 

@@ -65,12 +65,13 @@ class LiveNodes:
         """Return why the ring cannot change and what an operator can do, or nothing if enough voters are up."""
         voters = self._cluster.ring.voters
         # Others are only late, or were not heard yet because this node has just started. Nobody should give them up.
-        away = {node for node in voters if self._membership.state_of(node) is MemberState.DOWN}
-        if 2 * len(away) < len(voters) or not away:
+        unreachable = {node for node in voters if self._membership.state_of(node) is MemberState.DOWN}
+        if 2 * len(unreachable) < len(voters) or not unreachable:
             return ""
-        names = " ".join(sorted(node[:8] for node in away))
+        names = " ".join(sorted(node[:8] for node in unreachable))
         return (
-            f"{len(away)} of the {len(voters)} nodes that choose the ring are away, so no node can join or leave. "
+            f"{len(unreachable)} of the {len(voters)} nodes that choose the ring are away, "
+            "so no node can join or leave. "
             f"Start them, or repair the network: {names}. {IF_GONE}"
         )
 
@@ -87,7 +88,7 @@ class LiveNodes:
 
     def why_split(self) -> str:
         """Return that the cluster is split in two and what an operator can do, or nothing."""
-        if not self._cluster.is_founded or not (others := self.with_other_ring()):
+        if not self._cluster.is_bootstrapped or not (others := self.with_other_ring()):
             return ""
         return (
             f"the cluster is split: {', '.join(node[:8] for node in others)} use another ring, because both sides of a "

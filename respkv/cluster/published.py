@@ -26,7 +26,7 @@ SIZES = tuple(f"db{number}" for number in range(DATABASES))
 never had keys."""
 HINTS = "hints"
 """ID:COUNT,ID:COUNT,...: the hints that it holds for each owner, by the first digits of their ids."""
-AWAY = "away"
+UNREACHABLE = "away"
 """ID,ID,...: the members that it cannot reach."""
 BEHIND = "behind"
 """ID,ID,...: the replicas that got no hints for some writes, and that it has not been compared with since."""
@@ -100,7 +100,7 @@ INTERNAL_ERROR = "internal_error"
 INDEXES_BUILDING = "indexes_building"
 INDEXES_LACKING = "indexes_lacking"
 """How many search indexes it builds, and how many it has given up. Each is missing as long as it was always 0."""
-SURVEY = "survey"
+STARTUP_SCAN = "survey"
 """The percentage of its rows that are unread (see `node.upkeep.table_survey`). Missing as long as it was always 0."""
 MEMORY_FULL = "memory_full"
 """1 while indexes and large collections fill its `maxmemory`. Missing as long as they never did."""
@@ -309,14 +309,14 @@ def decode_groups(bits: object) -> frozenset[int]:
     return frozenset(number for number in range(GROUPS) if bits >> number & 1)
 
 
-def encode_away(nodes: Iterable[NodeId]) -> str:
+def encode_unreachable(nodes: Iterable[NodeId]) -> str:
     """Encode the ids of some members, as many as there is room for."""
     return ",".join(sorted(node[:ID_DIGITS] for node in nodes)[: APPLICATION_TEXT_LEN_MAX // (ID_DIGITS + 1)])
 
 
 def encode_or_all(nodes: Collection[NodeId]) -> str:
     """Encode the ids of all these members, or else ALL."""
-    return encode_away(nodes) if len(nodes) <= APPLICATION_TEXT_LEN_MAX // (ID_DIGITS + 1) else ALL
+    return encode_unreachable(nodes) if len(nodes) <= APPLICATION_TEXT_LEN_MAX // (ID_DIGITS + 1) else ALL
 
 
 def names(text: object, node: NodeId) -> bool:
@@ -329,9 +329,9 @@ def reached_by(others: Iterable[NodeId], nodes: Iterable[NodeId], *, membership:
 
     A node in `others` that has published nothing yet is ignored.
     """
-    told = [membership.application_value(other, AWAY) for other in others]
-    away_for = [text.split(",") for text in told if isinstance(text, str)]
-    return {node for node in nodes if any(node[:ID_DIGITS] not in away for away in away_for)}
+    told = [membership.application_value(other, UNREACHABLE) for other in others]
+    unreachable_for = [text.split(",") for text in told if isinstance(text, str)]
+    return {node for node in nodes if any(node[:ID_DIGITS] not in unreachable for unreachable in unreachable_for)}
 
 
 def decode_pace(text: object) -> int | None:

@@ -148,7 +148,7 @@ class RingPaxos:
     def _vote(self, request: RpcRequest, proposal: Proposal) -> None:
         """Answer with the votes of this node, after it has followed the proposal if it can."""
         votes, cluster = self.votes, self._cluster
-        if proposal.epoch != cluster.ring.epoch + 1 or not cluster.is_founded:
+        if proposal.epoch != cluster.ring.epoch + 1 or not cluster.is_bootstrapped:
             request.answer(b"-ERR this node knows another ring, or none\r\n")
             return
         if votes.epoch != proposal.epoch:
@@ -227,10 +227,11 @@ class RingPaxos:
         raise self._no_quorum(electorate, copies)
 
     def _no_quorum(self, electorate: Electorate, copies: frozenset[NodeId]) -> NoQuorumError:
-        away = self._cluster.ring.active.difference(self._cluster.live_peers())
-        if copies and away:
+        unreachable = self._cluster.ring.active.difference(self._cluster.live_peers())
+        if copies and unreachable:
             return CopiedVotersError(
-                f"the ring cannot change while {_names(away)} is away, because {_names(copies)} started with a copied "
+                f"the ring cannot change while {_names(unreachable)} is away, "
+                f"because {_names(copies)} started with a copied "
                 f"directory and may have forgotten votes. Start all members. {IF_GONE}",
                 outcome=Outcome.NOTHING_CHANGED,
             )

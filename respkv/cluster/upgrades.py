@@ -202,10 +202,10 @@ class Upgrades(formats.Features):
         cluster, number = self._cluster, feature.format
 
         def is_known() -> bool:
-            return cluster.is_founded and (self.in_use >= number or cluster.directory_format < number)
+            return cluster.is_bootstrapped and (self.in_use >= number or cluster.directory_format < number)
 
         if not is_known() and not (yield Until(is_known, cluster.turn.now + cluster.settings.request_timeout / 1000)):
-            if not cluster.is_founded:
+            if not cluster.is_bootstrapped:
                 raise ClientError("this node belongs to no cluster yet", outcome=Outcome.NOTHING_DONE)
             raise OverloadedError(
                 f"the other nodes may have switched to format {number}, and this one has not heard of it",
@@ -236,9 +236,9 @@ class Upgrades(formats.Features):
         return f"hold-format on {_some(holders)} keeps the way back open. {LIFT_HOLD}" if holders else ""
 
     def _obstacle(self, number: int) -> str:
-        if not self._cluster.is_founded:
+        if not self._cluster.is_bootstrapped:
             return "this node belongs to no cluster yet"
-        behind, away, left, holders = [], [], [], []
+        behind, unreachable, left, holders = [], [], [], []
         for member in sorted(self._membership.members(self._cluster.turn.now), key=lambda member: member.address.node):
             version, newest = release_of(member)
             if published.holds_format(member.application.get(published.UNFINISHED)):
@@ -250,10 +250,12 @@ class Upgrades(formats.Features):
             elif version and newest < number:
                 behind.append(f"{_name(member)} (respkv {version}, format {newest})")
             else:
-                away.append(_name(member))
+                unreachable.append(_name(member))
         problems = [f"these nodes are behind and must be upgraded: {_some(behind)}"] if behind else []
-        if away:
-            problems.append(f"these nodes are away and must be started, or removed from the cluster: {_some(away)}")
+        if unreachable:
+            problems.append(
+                f"these nodes are away and must be started, or removed from the cluster: {_some(unreachable)}"
+            )
         if left:
             problems.append(f"these nodes have left and must be forgotten (respkv forget): {_some(left)}")
         if holders:
@@ -327,7 +329,7 @@ class Upgrades(formats.Features):
         (epoch, number), cluster = argument, self._cluster
         if number > self.newest:
             raise ClientError(f"this node reads formats up to {self.newest}")
-        if epoch != cluster.ring.epoch or not cluster.is_founded or cluster.is_leaving:
+        if epoch != cluster.ring.epoch or not cluster.is_bootstrapped or cluster.is_leaving:
             request.answer(_OTHER_RING)
             return
         if cluster.settings.hold_format:
@@ -340,7 +342,9 @@ class Upgrades(formats.Features):
 
     def next_due(self) -> float:
         cluster = self._cluster
-        is_unused = cluster.directory_format > cluster.ring.format and cluster.is_founded and not cluster.was_removed
+        is_unused = (
+            cluster.directory_format > cluster.ring.format and cluster.is_bootstrapped and not cluster.was_removed
+        )
         return self._give_up_at if is_unused and not self._is_busy else math.inf
 
     def tick(self) -> None:

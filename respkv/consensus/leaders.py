@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from respkv.cluster.gossip import Membership
-from respkv.cluster.published import AWAY, reached_by
+from respkv.cluster.published import UNREACHABLE, reached_by
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.routes import Route
 from respkv.ids import NodeId
@@ -35,7 +35,7 @@ def find_detours(table: RouteTable, membership: Membership, *, me: NodeId) -> di
     for group in table.ring.deciding:
         home = layout.first(group)
         routed, route = table.first_live[home], table.routes[home]
-        if routed == me or membership.application_value(routed, AWAY) == "" or (routed, route) in sound:
+        if routed == me or membership.application_value(routed, UNREACHABLE) == "" or (routed, route) in sound:
             continue
         leader = leader_with_majority(group, table, membership, me=me)
         if leader == routed:

@@ -90,7 +90,7 @@ class Relay:
     def check(self, regions: int) -> None:
         """Raise NoQuorumError unless at least this many regions can take a write, including this one."""
         table = self.table
-        up = 1 + len(table.far_regions - table.away_regions)
+        up = 1 + len(table.far_regions - table.unreachable_regions)
         if up < regions:
             raise NoQuorumError(f"write needs {regions} regions, {up} can answer", outcome=Outcome.NOTHING_DONE)
 

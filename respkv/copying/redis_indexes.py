@@ -32,7 +32,7 @@ from respkv.search.approximation import words_to_recreate
 from respkv.search.arguments import quoted
 from respkv.search.definitions import APPROXIMATE, EXACT, SKIP_SCAN
 
-_RIGHTS: Final = "The user needs +ft._list +ft.info"
+_PERMISSIONS: Final = "The user needs +ft._list +ft.info"
 _EXISTS: Final = re.compile(r"Index (.* )?already exists")
 """Valkey puts the name into this error, and Redis may put a code before it."""
 
@@ -54,7 +54,7 @@ def find_indexes(node: RedisNode, tally: Tally) -> dict[int, list[bytes]]:
         names = _listed_in(node, number)
         if isinstance(names, Exception):
             if not is_unknown(names) and not _says_it_has_none(node):
-                reason = f"{node.address} answered: {refusal_of(names)}. {_RIGHTS}"
+                reason = f"{node.address} answered: {refusal_of(names)}. {_PERMISSIONS}"
                 tally.fail_in_part(b"search indexes, if any", reason)
             break
         # Redis has indexes only in database 0, but lists them in all.

@@ -80,12 +80,12 @@ def repeat_login(context: Context, client: Client) -> None:
     # The rest of a running transaction outlives the connection, and uses this user. A new one may do nothing.
     client.set_user(user or User(before.name))
     note_login(context, client, credentials)
-    has_lost_rights = _may_lack_rights(client.user, of=before)
-    if user is None or (has_lost_rights and client.pending) or not _may_listen(context, client):
+    has_lost_permissions = _may_lack_permissions(client.user, of=before)
+    if user is None or (has_lost_permissions and client.pending) or not _may_listen(context, client):
         if client.id in context.clients:
             said = "it connected before this node had joined, and the cluster's users do not allow its login or command"
             _close(context, client, said)
-    elif has_lost_rights and client.transaction is not None:
+    elif has_lost_permissions and client.transaction is not None:
         client.transaction_failed = True
 
 
@@ -103,7 +103,7 @@ def guarded(context: Context, client: Client, steps: Steps) -> Steps:
             if context.users.knows_cluster and not is_checked:
                 is_checked = True
                 repeat_login(context, client)
-                if _may_lack_rights(client.user, of=before):
+                if _may_lack_permissions(client.user, of=before):
                     raise ClientError("this node has joined a cluster with other users", code="NOPERM")
             step = steps.send(value) if failure is None else steps.throw(failure)
     except StopIteration as stop:
@@ -129,7 +129,7 @@ def _user_for(users: Users, name: bytes, credentials: Credentials) -> User | Non
     return user if credentials.password is not None and user.accepts(credentials.password) else None
 
 
-def _may_lack_rights(user: User, *, of: User) -> bool:
+def _may_lack_permissions(user: User, *, of: User) -> bool:
     return user.is_restricted and user.selectors != of.selectors
 
 

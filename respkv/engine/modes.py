@@ -93,10 +93,10 @@ class PortModes:
         """Return the mode of a client that has connected to this address."""
         return self._by_number.get(local_address.rpartition(":")[2], self.usual)
 
-    def follow_settings(self, *, is_spread: bool) -> None:
+    def follow_settings(self, *, is_distributed: bool) -> None:
         """Update the modes from the settings. Without a spread database there are no slots, and so no shards."""
         usual, shard = self.usual, self.further.get(SHARD)
-        usual.name = CLUSTER if is_spread else STANDALONE
+        usual.name = CLUSTER if is_distributed else STANDALONE
         usual.redirects = self._settings.cluster_redirect
         usual.divides_keys = self._settings.scan_scope == "primary"
         usual.closes_on_timeout = "port" in self._settings.close_on_timeout
@@ -104,5 +104,5 @@ class PortModes:
             mode.closes_on_timeout = f"{kind}-port" in self._settings.close_on_timeout
         if shard is not None and shard.for_tools is not None:
             shard.name = shard.for_tools.name = usual.name
-            shard.redirects = shard.divides_keys = shard.divides_subscribers = is_spread
-            shard.has_databases = not is_spread
+            shard.redirects = shard.divides_keys = shard.divides_subscribers = is_distributed
+            shard.has_databases = not is_distributed

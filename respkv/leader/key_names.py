@@ -77,7 +77,7 @@ class HeldNames:
         ]
 
     def filled(self, partitions: range) -> Iterable[int]:
-        return filter(self._store.shards.__getitem__, partitions)
+        return filter(self._store.partitions.__getitem__, partitions)
 
     def count(self, _: Keyspace, partitions: range) -> int:
         return sum(self._store.key_counts.sizes(partitions))

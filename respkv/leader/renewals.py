@@ -57,16 +57,16 @@ class ActorRenewal:
     def __init__(self, local: LocalNode) -> None:
         self._local = local
         self._reachable: frozenset[NodeId] = frozenset()
-        self._away_regions: frozenset[str] = frozenset()
+        self._unreachable_regions: frozenset[str] = frozenset()
         self._renewed_at = -math.inf
 
     def follow_routes(self) -> None:
         table = self._local.table
-        away = table.whole.holders - table.reachable - {self._local.me}
-        is_cut = len(away) >= AWAY_MIN or not table.away_regions <= self._away_regions
-        if is_cut and not away.isdisjoint(self._reachable) and formats.RECEIPTS.is_in(table.whole.format):
+        unreachable = table.whole.holders - table.reachable - {self._local.me}
+        is_cut = len(unreachable) >= AWAY_MIN or not table.unreachable_regions <= self._unreachable_regions
+        if is_cut and not unreachable.isdisjoint(self._reachable) and formats.RECEIPTS.is_in(table.whole.format):
             self._renew_after_pause()
-        self._reachable, self._away_regions = table.reachable, table.away_regions
+        self._reachable, self._unreachable_regions = table.reachable, table.unreachable_regions
 
     def _renew_after_pause(self) -> None:
         local = self._local

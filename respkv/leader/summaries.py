@@ -131,8 +131,8 @@ class EqualKeys:
             return False
         if comparison.lacking_count <= 0:
             return True
-        is_spread = home < store.layout.ring_size
-        return comparison.agrees_at(xxh64_intdigest(key) >> store.trees.shift if is_spread else partition - home)
+        is_distributed = home < store.layout.ring_size
+        return comparison.agrees_at(xxh64_intdigest(key) >> store.trees.shift if is_distributed else partition - home)
 
     def take_answer(self, _: NodeId, answer: Any) -> None:
         """Record a replica's answer. Errors and timeouts are ignored: the keys then get a version check (rule 5)."""

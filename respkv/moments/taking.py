@@ -43,7 +43,7 @@ DISK_MARGIN_BYTES: Final = 32 << 20
 """A node abandons its backups when its free disk space is less than this far above `min-free-disk`, so that they do not
 make it refuse writes."""
 DISK_SHORT: Final = "the free disk space would fall below min-free-disk"
-AWAY: Final = "it does not answer"
+UNREACHABLE: Final = "it does not answer"
 NO_SHARE: Final = "it has no share of this backup: it has restarted, or was not asked for a minute"
 BUSY: Final = f"it takes part in {SHARES_MAX} other backups"
 
@@ -248,7 +248,7 @@ def check_ranges(ranges: Sequence[Range], *, size: float = math.inf) -> None:
 def reason_in(answer: object) -> str:
     """Return why a node's answer to an RPC is a failure, or an empty string if it is a success."""
     if answer is None:
-        return AWAY
+        return UNREACHABLE
     if not isinstance(answer, bytes) or not answer.startswith(b"-"):
         return ""
     text = answer[1:].decode("utf-8", "replace").strip().removeprefix("ERR ")
@@ -264,7 +264,7 @@ def take_moment(backup: int, cluster: ClusterState, live: LiveNodes) -> Generato
     """Choose a moment after all writes that were acknowledged so far, and have the members build their shares."""
     far, usable = live.far_members(), live.usable()
     members = sorted(cluster.ring.active, key=lambda node: (node != cluster.me, node in far, node))
-    absent = {node: AWAY for node in members if node not in usable}
+    absent = {node: UNREACHABLE for node in members if node not in usable}
     answers = yield BASE.to([node for node in members if node in usable], backup, timeout_s=BASE_S)
     absent |= {node: reason for node, answer in answers.items() if (reason := reason_in(answer))}
     ready = [node for node in members if node not in absent]

@@ -40,7 +40,7 @@ class StopOrder:
     def is_needed(self) -> bool:
         """Return whether other nodes rely on this one for their quorums (rule 2)."""
         cluster = self._local.cluster
-        is_member = cluster.is_founded and cluster.me in cluster.ring.active
+        is_member = cluster.is_bootstrapped and cluster.me in cluster.ring.active
         return is_member and bool(self._peers()) and not self._local.live.lacks_data(cluster.me)
 
     def wait_for_turn(self) -> Steps:

@@ -75,7 +75,7 @@ class Departures:
         self.freeze: Any = None
         """Begin a new log segment now. Write what `freeze.batches()` yields to the tables: lists of (partition, key,
         record or None for a deletion). Write them out, report WRITTEN_OUT, and delete the older log segments."""
-        self.purge_below: dict[range, bytes] | None = None
+        self.delete_below: dict[range, bytes] | None = None
         """A stamp for some partitions: delete their records from the tables whose first 8 bytes are less."""
         self.threads: list[tuple[Callable[[], None], Callable[[], object]]] = []
         """(work, done): call `work` in a thread of its own, then report THREAD_ENDED with `done`."""

@@ -24,7 +24,7 @@ from respkv.databases import (
     has_prefix,
     is_shard,
     is_sharded,
-    is_together,
+    is_single_leader,
     shown,
 )
 from respkv.placement.slots import key_slot, partition_shift
@@ -93,7 +93,7 @@ class Layout:
 
     def partitions_behind(self, prefix: bytes) -> range:
         """Return the partitions with the keys of the database with this prefix."""
-        return self.together(prefix[NUMBER_AT] % DATABASES)[1:] if is_together(prefix) else range(self.ring_size)
+        return self.together(prefix[NUMBER_AT] % DATABASES)[1:] if is_single_leader(prefix) else range(self.ring_size)
 
     def ranges_of(self, database: int) -> list[range]:
         """Return all partitions in which a database can have keys, whether it is spread or together."""

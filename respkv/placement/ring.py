@@ -128,7 +128,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         return len(self.sets) - self.together_count
 
     @property
-    def is_spread(self) -> bool:
+    def is_distributed(self) -> bool:
         """Whether database 0 is spread over the ring. The first ring decides this."""
         return self.together_count < DATABASES
 
@@ -139,7 +139,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def shards(self) -> int:
         """The number of shards at present. 0 unless database 0 is spread and linearizable."""
-        return self.db0_shards if self.is_spread and 0 in self.linearizable else 0
+        return self.db0_shards if self.is_distributed and 0 in self.linearizable else 0
 
     @cached_property
     def shard_width(self) -> int:
@@ -465,7 +465,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def sets_of_shares(self) -> tuple[ReplicaSet, ...]:
         """The replica sets by which reports measure shares of the ring: the spread ones, unless they are unused."""
-        return self.spread_sets if self.is_spread else self.sets[self.size :]
+        return self.spread_sets if self.is_distributed else self.sets[self.size :]
 
     @cached_property
     def encoded(self) -> bytes:

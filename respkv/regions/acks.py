@@ -59,8 +59,10 @@ def rpc_handler(coordinator: Coordinator) -> RpcHandler:
 
 def _hold_all(nodes: list[NodeId], table: RouteTable) -> bool:
     """Return whether these nodes together have a replica of each partition of their region (rule 3)."""
-    away = (table.whole.holders & table.near).difference(nodes)
-    return not away or not any(each.present and away.issuperset(each.present) for each in table.ring.placements_of_sets)
+    unreachable = (table.whole.holders & table.near).difference(nodes)
+    return not unreachable or not any(
+        each.present and unreachable.issuperset(each.present) for each in table.ring.placements_of_sets
+    )
 
 
 def wait_for_regions(coordinator: Coordinator, wanted: int, *, deadline: float) -> Generator[Step, Any, int]:

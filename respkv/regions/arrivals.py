@@ -40,7 +40,7 @@ class FarArrivals:
     def follow_routes(self) -> None:
         table = self._local.table
         prompt = {region for node, region in table.far_members.items() if node in table.reachable - table.suspects}
-        if not table.has_regions or table.away_regions or not table.far_regions <= prompt:
+        if not table.has_regions or table.unreachable_regions or not table.far_regions <= prompt:
             self._returned_ms = None
         elif self._returned_ms is None:
             self._returned_ms = self._turn.wall_ms

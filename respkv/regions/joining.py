@@ -59,7 +59,7 @@ class RegionJoining:
 
     def needs_support(self) -> bool:
         """Return whether only a member whose release supports regions may add this node."""
-        return not self._cluster.is_founded and self._cluster.settings.region not in {"", DEFAULT_REGION}
+        return not self._cluster.is_bootstrapped and self._cluster.settings.region not in {"", DEFAULT_REGION}
 
     def ask_for_support(self, members: list[NodeId], *, timeout_s: float) -> Generator[Any, Any, dict[NodeId, bool]]:
         """Return, for the members that answer, whether their release supports regions."""
@@ -78,7 +78,7 @@ class RegionJoining:
         cluster = self._cluster
         ring, wanted = cluster.ring, cluster.settings.region
         self._look_at = cluster.turn.now + LOOK_S
-        if not cluster.is_founded or cluster.me not in ring.places:
+        if not cluster.is_bootstrapped or cluster.me not in ring.places:
             return
         if not self._new_name(ring):
             self._look_at = math.inf

@@ -58,7 +58,7 @@ from respkv.storage.small_files import TABLES_DAMAGED_NAME
 T = TypeVar("T")
 Load = tuple[int, list[tuple[int, bytes]]]
 """(token, [(partition, key), ...])."""
-Purge = dict[range, tuple[bytes, list[range]]]
+FlushedDeletion = dict[range, tuple[bytes, list[range]]]
 """For each range of flushed partitions: the stamp, and the partitions whose rows have to be checked one by one."""
 
 LOAD_THREADS: Final = 2
@@ -165,12 +165,12 @@ class Disk:
         """(freeze, the first segment of the log that it does not cover)."""
         self._frozen_position = 0
         """The position of the log when the latest batch of a freeze was made."""
-        self._is_purge_ending = False
+        self._is_deletion_ending = False
         """While a purge writes the tables out, each batch of a freeze may become durable at once."""
-        self._range_purges: _Queue[tuple[dict[range, bytes], trio.Event]] = _Queue()
+        self._range_deletions: _Queue[tuple[dict[range, bytes], trio.Event]] = _Queue()
         """(flush stamps, the end of the saves before them). They have their own task, because a freeze would store
         later writes in their partitions while they waited for a long purge."""
-        self._purges: _Queue[Purge] = _Queue()
+        self._deletions: _Queue[FlushedDeletion] = _Queue()
         self._flush_stamps: dict[range, bytes] = {}
         """The latest stamp below which some partitions are to be purged."""
         self._loads: SimpleQueue[Load | None] = SimpleQueue()
@@ -215,11 +215,11 @@ class Disk:
         for save in departures.saves:
             self._saved = trio.Event()
             self._begin(self._saves, (*save, self._saved))
-        if departures.purge_below is not None:
-            waiting = {partitions: stamp for job, _ in self._range_purges.jobs for partitions, stamp in job.items()}
-            self._range_purges.jobs.clear()
-            self._flush_stamps |= departures.purge_below
-            self._begin(self._range_purges, (waiting | departures.purge_below, self._saved))
+        if departures.delete_below is not None:
+            waiting = {partitions: stamp for job, _ in self._range_deletions.jobs for partitions, stamp in job.items()}
+            self._range_deletions.jobs.clear()
+            self._flush_stamps |= departures.delete_below
+            self._begin(self._range_deletions, (waiting | departures.delete_below, self._saved))
 
     def write_rows(self, batch: Sequence[Row]) -> bool:
         """Write rows within a turn. Returns False if nothing was written, as when the log must be synced first."""
@@ -238,7 +238,7 @@ class Disk:
     def is_quiet(self) -> bool:
         """Whether no task has work. The reactor asks in every turn, so a yes is remembered."""
         if not self._is_quiet:
-            queues = (self._freezes, self._drops, self._scans, self._range_purges, self._purges, self._saves)
+            queues = (self._freezes, self._drops, self._scans, self._range_deletions, self._deletions, self._saves)
             self._is_quiet = all(queue.is_idle for queue in queues)
         return self._is_quiet
 
@@ -251,8 +251,8 @@ class Disk:
             nursery.start_soon(self._run_threads)
             nursery.start_soon(self._drops.serve, self._drop)
             nursery.start_soon(self._freezes.serve, self._write_freeze)
-            nursery.start_soon(self._range_purges.serve, self._purge_ranges)
-            nursery.start_soon(self._purges.serve, self._purge)
+            nursery.start_soon(self._range_deletions.serve, self._delete_ranges)
+            nursery.start_soon(self._deletions.serve, self._delete_flushed)
             nursery.start_soon(self._compactions.run)
             nursery.start_soon(self._scans.serve, self._scan)
             nursery.start_soon(self._saves.serve, self._save)
@@ -372,7 +372,7 @@ class Disk:
         """
         self._frozen_position = self._log.position
         is_last = self._tables.may_fill_buffer(size, rows_count=len(batch))
-        if is_last or self._is_purge_ending:
+        if is_last or self._is_deletion_ending:
             await trio.to_thread.run_sync(self._log.sync, limiter=self._threads)
         took_s = await self._write(functools.partial(self._tables.write, batch))
         if is_last:
@@ -396,26 +396,26 @@ class Disk:
             began = time.thread_time()
         return time.thread_time() - began
 
-    async def _purge_ranges(self, job: tuple[dict[range, bytes], trio.Event]) -> None:
-        """Delete the flushed partitions that need not be read, and leave the others to `_purge`."""
+    async def _delete_ranges(self, job: tuple[dict[range, bytes], trio.Event]) -> None:
+        """Delete the flushed partitions that need not be read, and leave the others to `_delete_flushed`."""
         flush_stamps, saved = job
         await saved.wait()  # Rule 6.
-        purge: Purge = {}
+        delete_flushed: FlushedDeletion = {}
         for partitions, stamp in flush_stamps.items():
-            while partitions not in purge:
+            while partitions not in delete_flushed:
                 if self._needs_sync(0, rows_count=len(partitions)):
                     await trio.to_thread.run_sync(self._log.sync, limiter=self._threads)
-                elif (left := self._tables.purge_ranges(stamp, partitions)) is None:
+                elif (left := self._tables.delete_ranges(stamp, partitions)) is None:
                     await trio.sleep(STALL_PAUSE_S)
                 else:
-                    purge[partitions] = stamp, left
-        waiting = {partitions: left for each in self._purges.jobs for partitions, left in each.items()}
-        self._purges.jobs.clear()
-        self._begin(self._purges, waiting | purge)
+                    delete_flushed[partitions] = stamp, left
+        waiting = {partitions: left for each in self._deletions.jobs for partitions, left in each.items()}
+        self._deletions.jobs.clear()
+        self._begin(self._deletions, waiting | delete_flushed)
 
-    async def _purge(self, purge: Purge) -> None:
+    async def _delete_flushed(self, delete_flushed: FlushedDeletion) -> None:
         """Delete the rows of some partitions below a stamp, unless a later purge takes over."""
-        runs = [(flushed, stamp, run) for flushed, (stamp, left) in purge.items() for run in left]
+        runs = [(flushed, stamp, run) for flushed, (stamp, left) in delete_flushed.items() for run in left]
         for flushed, stamp, partitions in runs:
             first: bytes | None = b""
             while first is not None and self._flush_stamps[flushed] == stamp:
@@ -423,7 +423,7 @@ class Disk:
                     await trio.to_thread.run_sync(self._log.sync, limiter=self._threads)
                     continue
                 roots: list[tuple[int, bytes]] = []
-                following = self._tables.purge_below(stamp, partitions, first=first, rows_max=BATCH_ROWS, roots=roots)
+                following = self._tables.delete_below(stamp, partitions, first=first, rows_max=BATCH_ROWS, roots=roots)
                 if roots:
                     self._post((FLUSHED_ROOTS, roots))
                 if following == first:
@@ -432,10 +432,10 @@ class Disk:
                 await trio.lowlevel.checkpoint()
         # Deletions free no space before they are written out, and while the disk is full no writes arrive that
         # would cause that.
-        self._is_purge_ending = True
+        self._is_deletion_ending = True
         await trio.to_thread.run_sync(self._log.sync, limiter=self._threads)  # Rule 5.
         await self._compactions.write_out()
-        self._is_purge_ending = False
+        self._is_deletion_ending = False
 
     # --- from the tables
 

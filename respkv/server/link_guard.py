@@ -84,8 +84,8 @@ class LinkGuard:
         secrets = "two secrets" if policy.previous else "no secret" if policy.admits_anybody else "one secret"
         sockets.on_event("notice", f"links to other nodes now accept {secrets}, with tls-cluster {policy.tls}")
         is_stricter = not set(before.secrets) <= set(policy.secrets) or policy.tls not in {before.tls, "optional"}
-        if is_stricter and (away := sockets.node.cluster.members - self._live() - {sockets.node.me}):
-            names = ", ".join(sorted(node[:8] for node in away))
+        if is_stricter and (unreachable := sockets.node.cluster.members - self._live() - {sockets.node.me}):
+            names = ", ".join(sorted(node[:8] for node in unreachable))
             sockets.on_event("warning", f"these nodes are away, and cannot return without the same change: {names}")
 
     def _close(self, peer: NodeId, link: PeerChannel | OutgoingLink, objection: str) -> None:

@@ -29,13 +29,13 @@ class Absence(Programs):
         exposed = self.exposed()
         if not exposed:
             return
-        away = [rng.choice(exposed)]
+        unreachable = [rng.choice(exposed)]
         if world.scenario.regions and rng.random() < 0.6:
-            away = world.processes_in(away[0].region)
+            unreachable = world.processes_in(unreachable[0].region)
         harm = rng.choice((self._kill, self._kill, self._cut_off, self._fill_disks))
         began, ends = world.schedule.now, self.end - rng.uniform(0.1, 0.2) * world.scenario.load_s
-        world.trace.note(f"long absence of {[process.index for process in away]}: {harm.__name__}")
-        keep, heal = harm(away)
+        world.trace.note(f"long absence of {[process.index for process in unreachable]}: {harm.__name__}")
+        keep, heal = harm(unreachable)
         while world.schedule.now < ends:
             keep()
             yield LOOK_S
@@ -44,30 +44,35 @@ class Absence(Programs):
         world.trace.note("the long absence ends")
         heal()
 
-    def _kill(self, away: list[Process]) -> tuple[Callable[[], None], Callable[[], None]]:
+    def _kill(self, unreachable: list[Process]) -> tuple[Callable[[], None], Callable[[], None]]:
         """Kill the nodes. Each harm returns a function that renews it after other healing, and one that ends it."""
 
         def keep() -> None:
-            for process in away:
+            for process in unreachable:
                 if process.node is not None:
                     process.kill()
 
         def heal() -> None:
-            for process in away:
+            for process in unreachable:
                 process.start()
 
         return keep, heal
 
-    def _cut_off(self, away: list[Process]) -> tuple[Callable[[], None], Callable[[], None]]:
+    def _cut_off(self, unreachable: list[Process]) -> tuple[Callable[[], None], Callable[[], None]]:
         network, breaks = self.world.network, self.rng.random() < 0.7
-        there = [(one.index, other.index) for one in away for other in self.world.processes if other not in away]
+        there = [
+            (one.index, other.index)
+            for one in unreachable
+            for other in self.world.processes
+            if other not in unreachable
+        ]
         pairs = there + [(other, one) for one, other in there]
         network.cut(pairs, breaks=breaks)
         return lambda: None, lambda: network.mend(pairs, breaks=breaks)
 
-    def _fill_disks(self, away: list[Process]) -> tuple[Callable[[], None], Callable[[], None]]:
+    def _fill_disks(self, unreachable: list[Process]) -> tuple[Callable[[], None], Callable[[], None]]:
         def press(free_bytes: int) -> None:
-            for process in away:
+            for process in unreachable:
                 process.press(free_bytes=free_bytes)
 
         return lambda: press(0), lambda: press(FREE_BYTES)

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import hiredis
 
-from respkv.databases import database_of, is_sharded, is_together
+from respkv.databases import database_of, is_sharded, is_single_leader
 from respkv.resp.writer import bulks
 from respkv.simulation.features import Feature
 from respkv.simulation.history import ADDING, History, Outcome, Request
@@ -94,9 +94,9 @@ class Connection:
             request.region = self.process.region
             request.is_node_starting = self.process.node is not None and self.process.node.schedule.is_starting
             if self.uses_scripts and transaction is None:
-                sent.append(maybe_in_script(words, rng, is_together=is_together(self.prefix)))
+                sent.append(maybe_in_script(words, rng, is_single_leader=is_single_leader(self.prefix)))
             elif world.scenario.undeclared and transaction is None and words[0] not in {b"SET", b"MSET"}:
-                sent.append(with_undeclared_keys(words, is_together=is_together(self.prefix)))
+                sent.append(with_undeclared_keys(words, is_single_leader=is_single_leader(self.prefix)))
             else:
                 sent.append(words)
             request.is_in_script, request.is_prolonged = sent[-1] is not words, is_prolonged(sent[-1])

@@ -80,7 +80,7 @@ class Decisions:
             process.has_snapshot = False
             self._trusted.add((process.index, process.incarnation))
             self._check_memory(process)
-        shards = process.node.store.shards
+        shards = process.node.store.partitions
         for partition, key in self._places:
             record = shards[partition].get(key)
             if record and record not in self._checked:

@@ -131,7 +131,7 @@ class Documents(Programs):
         if self.rng.random() < 0.1 and words[1:]:
             packet = [[b"MULTI"], words, [b"EXEC"]]
         elif Feature.LONG_SCRIPTS in scenario.features and words[0] != b"JSON.GET":
-            packet = [maybe_in_script(words, self.rng, is_together=bool(scenario.prefix(story.database)))]
+            packet = [maybe_in_script(words, self.rng, is_single_leader=bool(scenario.prefix(story.database)))]
         requests = yield from send(reader, packet)
         return requests[len(requests) // 2]
 

@@ -30,7 +30,7 @@ from respkv.simulation.world import World
 from respkv.transport import frames
 
 CRASH_RATIOS: Final = {
-    Encounter.SURVEY_CRASH: 0.03,
+    Encounter.STARTUP_SCAN_CRASH: 0.03,
     Encounter.SOURCE_CRASH: 0.15,
     Encounter.RECEIVER_CRASH: 0.15,
     Encounter.CLEANUP_CRASH: 0.2,
@@ -54,7 +54,7 @@ class Encounters:
         self._crashes: Counter[Encounter] = Counter()
         self._figures: dict[tuple[int, int], dict[Encounter, object]] = {}
         """By index and incarnation: what `_figures_of` returned after the last turn, if the node surveyed then."""
-        self._surveys: defaultdict[int, list[list[float]]] = defaultdict(list)
+        self._startup_scans: defaultdict[int, list[list[float]]] = defaultdict(list)
         """When the surveys of each machine began, and when they were last seen."""
         self.aims = False
         """Whether nodes are crashed now."""
@@ -64,7 +64,7 @@ class Encounters:
     def _on_turn(self, process: Process, earlier_hook: Callable[[Departures], None], departures: Departures) -> None:
         earlier_hook(departures)
         assert process.node is not None
-        self._watch_survey(process, process.node, departures)
+        self._watch_startup_scan(process, process.node, departures)
         if process.node.statistics.unloaded_records_total:
             self._world.effects.encounters.add(Encounter.UNLOADING)
         if process.section_faults:
@@ -97,22 +97,22 @@ class Encounters:
                 }
                 self._world.effects.encounters.update(each for each, count in counts.items() if count)
 
-    def _watch_survey(self, process: Process, node: Node, departures: Departures) -> None:
+    def _watch_startup_scan(self, process: Process, node: Node, departures: Departures) -> None:
         now, encounters = self._world.schedule.now, self._world.effects.encounters
         before = self._figures.pop((process.index, process.incarnation), None)
         if before is not None:
-            self._surveys[process.index][-1][1] = now
+            self._startup_scans[process.index][-1][1] = now
         if not node.store.residency.unread:
             return
         figures = self._figures[process.index, process.incarnation] = _figures_of(node)
         if before is None:
-            self._surveys[process.index].append([now, now])
+            self._startup_scans[process.index].append([now, now])
         else:
             encounters.update(each for each in figures if figures[each] != before[each])
         if departures.replies:
-            encounters.add(Encounter.SURVEY_CLIENT)
+            encounters.add(Encounter.STARTUP_SCAN_CLIENT)
         if departures.scans:
-            self._perhaps_crash(process, Encounter.SURVEY_CRASH)
+            self._perhaps_crash(process, Encounter.STARTUP_SCAN_CRASH)
 
     def _on_rpc(self, sender: Process, target: Process, body: bytes) -> None:
         name = _decode_request(body)[0].decode()
@@ -124,7 +124,7 @@ class Encounters:
         elif name in {ROOTS.name, MEET.name} and any(
             each.node and each.node.store.residency.unread for each in (sender, target)
         ):
-            self._world.effects.encounters.add(Encounter.SURVEY_COMPARISON)
+            self._world.effects.encounters.add(Encounter.STARTUP_SCAN_COMPARISON)
 
     def _perhaps_crash(self, process: Process, crash: Encounter) -> None:
         """The crash follows the present turn, so the work is surely unfinished."""
@@ -147,7 +147,7 @@ class Encounters:
             text = str(request.reply) if isinstance(request.reply, Exception) else ""
             if text.startswith("LOADING") and "count" in text:
                 named = {index for node, index in self._world.index_of.items() if node[:8] in text}
-                spans = [span for index in named or list(self._surveys) for span in self._surveys[index]]
+                spans = [span for index in named or list(self._startup_scans) for span in self._startup_scans[index]]
                 if not any(began <= request.replied and request.invoked <= ended for began, ended in spans):
                     yield f"a node is said to count its keys, but it has counted them: {request}"
 
@@ -155,7 +155,7 @@ class Encounters:
 def _figures_of(node: Node) -> dict[Encounter, object]:
     """Return figures whose change during a survey is an encounter."""
     return {
-        Encounter.SURVEY_FLUSH: max(node.store.flush_stamps),
-        Encounter.SURVEY_EXPIRY: node.statistics.expired_keys,
-        Encounter.SURVEY_RING: node.cluster.ring.epoch,
+        Encounter.STARTUP_SCAN_FLUSH: max(node.store.flush_stamps),
+        Encounter.STARTUP_SCAN_EXPIRY: node.statistics.expired_keys,
+        Encounter.STARTUP_SCAN_RING: node.cluster.ring.epoch,
     }

@@ -60,7 +60,7 @@ class Faults:
                 process.disk.slowness = rng.choice((10.0, 50.0))
                 self._healings.append(functools.partial(setattr, process.disk, "slowness", 1.0))
             if "kill" in scenario.random_faults and rng.random() < 0.3:
-                process.disk.after_purge = functools.partial(self._kill_after_purge, process, rng)
+                process.disk.after_deleting_flushed = functools.partial(self._kill_after_purge, process, rng)
 
     def _kill_after_purge(self, process: Process, rng: random.Random) -> None:
         """Kill a process once, before its deletions are durable."""
@@ -70,7 +70,7 @@ class Faults:
                 process.kill(power_lost="power" in self._world.scenario.random_faults and rng.random() < 0.5)
                 self._heal_after(rng.uniform(0.05, 2.0), process.start)
 
-        process.disk.after_purge = lambda: None
+        process.disk.after_deleting_flushed = lambda: None
         self._world.schedule.after(rng.uniform(0.0, 0.05), kill)
 
     def _arm_sections(self, *, is_armed: bool) -> None:
@@ -203,7 +203,7 @@ class Faults:
             process.kill(**how)
             self._heal_after(self._rng.uniform(0.05, 3.0), process.start)
 
-    def away(self) -> None:
+    def unreachable(self) -> None:
         """A process is down for longer than `max-downtime`, so that the others remove tombstones without it."""
         living = self._living()
         if len(living) == len(self._world.processes):
@@ -228,8 +228,8 @@ class Faults:
         if len(living) < len(self._world.processes):
             return
         rng.shuffle(living)
-        away, others = living[:2], living[2:]
-        for process in away:
+        unreachable, others = living[:2], living[2:]
+        for process in unreachable:
             process.kill()
             self._heal_after(AWAY_TOGETHER_S, process.start)
         for number in range(PAUSES):

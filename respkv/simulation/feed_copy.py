@@ -42,12 +42,12 @@ class FeedCopy:
         self._report = report
         self._records: dict[bytes, bytes] = {}
         """The copy: whole records. Only the feed changes it."""
-        self._shards: list[dict[bytes, bytes]] = [{} for _ in store.shards]
+        self._shards: list[dict[bytes, bytes]] = [{} for _ in store.partitions]
         self._open: dict[bytes, tuple[Any, ...]] = {}
         """The store's dictionaries and open collections, as they were when they last equalled the copy."""
         self._checks_count = 0
-        self._period = CHECKS_PER_COMPARISON if len(store.shards) > PARTITIONS_MAX else 1
-        for key in disk.row_keys().union(*store.shards):
+        self._period = CHECKS_PER_COMPARISON if len(store.partitions) > PARTITIONS_MAX else 1
+        for key in disk.row_keys().union(*store.partitions):
             partition = store.partition(key)
             self._records[key] = without_flushed(self._stored(partition, key), store.flush_stamps[partition])
         store.feed.add(self)
@@ -73,7 +73,7 @@ class FeedCopy:
 
     def check(self) -> None:
         store = self._store
-        if not self._checks_count % self._period and store.shards != self._shards:
+        if not self._checks_count % self._period and store.partitions != self._shards:
             self._compare(list(self._replaced_keys()))
         opened = store.elements.view()
         if opened or self._open:
@@ -88,7 +88,7 @@ class FeedCopy:
 
     def _replaced_keys(self) -> Iterator[bytes]:
         """Yield the keys that were added, removed or changed in the store without a report in the feed."""
-        for shard, checked in zip(self._store.shards, self._shards, strict=True):
+        for shard, checked in zip(self._store.partitions, self._shards, strict=True):
             if shard != checked:
                 yield from sorted({key for key, _ in shard.items() ^ checked.items()})
                 checked.clear()
@@ -98,7 +98,7 @@ class FeedCopy:
         """Compare the keys that only the copy or the tables have. They cannot change while they are not in memory."""
         store = self._store
         stored = set() if store.residency.resident else self._disk.row_keys()
-        self._compare(sorted(stored.union(self._records).difference(*store.shards)))
+        self._compare(sorted(stored.union(self._records).difference(*store.partitions)))
 
     def _compare(self, keys: list[bytes]) -> None:
         store, opened = self._store, self._store.elements.view()
@@ -115,7 +115,7 @@ class FeedCopy:
     def _stored(self, partition: int, key: bytes) -> bytes:
         """Return the whole record of a key, from memory or from the tables."""
         store = self._store
-        if not store.residency.resident and key not in store.shards[partition]:
+        if not store.residency.resident and key not in store.partitions[partition]:
             return self._disk.whole_row(partition, key)
         record, collection = store.held(partition, key), store.elements.view().get(key)
         return record_of(collection, self._disk) if record and collection is not None else record

@@ -90,7 +90,7 @@ class Filters(Programs):
         if self.rng.random() < 0.15:
             return [[b"MULTI"], words, [b"EXEC"]]
         if Feature.LONG_SCRIPTS in scenario.features:
-            return [maybe_in_script(words, self.rng, is_together=bool(scenario.prefix(database)))]
+            return [maybe_in_script(words, self.rng, is_single_leader=bool(scenario.prefix(database)))]
         return [words]
 
     def _send(self, story: _Story, words: list[bytes]) -> Generator[Wait, None, Request | None]:

@@ -56,7 +56,7 @@ class Forgetting:
         """The names belong to no family of the other clients (see `history`)."""
         scenario = world.scenario
         self._database = scenario.databases[-1] if formats.DATABASES.is_in(scenario.first_format) else 0
-        self._away: Process | None = None
+        self._unreachable: Process | None = None
         self._reaped: list[bytes] = []
         """The keys of which no node but the forgotten one had a record."""
         self._used: set[bytes] = set()
@@ -69,7 +69,7 @@ class Forgetting:
         victim = rng.choice(world.processes)
         if not self._wait(lambda: victim.node is not None and world.is_connected()):
             return
-        self._away = victim
+        self._unreachable = victim
         is_cut_off = rng.random() < 0.3
         pairs = [
             pair
@@ -99,7 +99,7 @@ class Forgetting:
         for key in names[1::3]:
             self._use([key])
             world.schedule.run_until(world.schedule.now + WRITE_PAUSE_S)
-        self._away = None
+        self._unreachable = None
 
     def _delete(self) -> None:
         def reaped() -> list[bytes]:
@@ -131,7 +131,7 @@ class Forgetting:
                 yield f"{key!r}: an acknowledged write is lost after a forgotten node has returned"
 
     def _others(self) -> list[Process]:
-        return [process for process, _ in self._world.nodes() if process is not self._away]
+        return [process for process, _ in self._world.nodes() if process is not self._unreachable]
 
     def _ask(self, commands: list[list[bytes]]) -> list[object]:
         """Send commands to a node that is not away. None stands for a missing reply."""

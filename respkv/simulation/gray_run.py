@@ -123,7 +123,7 @@ class GrayRun:
 
     def _why_not_started(self) -> str:
         world = self._world
-        if not world.is_founded():
+        if not world.is_bootstrapped():
             return "the cluster is not founded"
         for process, node in world.nodes():
             if node.schedule.is_starting or not node.cluster.ring.holders <= node.coordinator.table.usable:

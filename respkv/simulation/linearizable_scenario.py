@@ -21,7 +21,7 @@ from respkv.simulation.seeds import (
     sometimes_before_ledgers,
     sometimes_with_backups,
     sometimes_with_gray_faults,
-    with_surveys,
+    with_startup_scans,
 )
 from respkv.simulation.sharded_scenario import linearizable_with_shards
 
@@ -72,8 +72,8 @@ def _draw(seed: int, *, nodes: int | None) -> Scenario:
         section_cells=rng.choice((2, 4, 256)),
         memtable_bytes=rng.choice((1 << 26, 1 << 15, 1 << 13)),
     )
-    scenario, kind = with_surveys(sometimes_with_backups(scenario)), rng.random()
-    if "maxmemory" in scenario.directives and scenario.survey_rows:
+    scenario, kind = with_startup_scans(sometimes_with_backups(scenario)), rng.random()
+    if "maxmemory" in scenario.directives and scenario.startup_scan_rows:
         # A start reads the whole database if it seems to fit into memory, and then no survey follows.
         scenario = replace(scenario.configured({"maxmemory": "500"}), memtable_bytes=1 << 9)
     if kind < 0.2:

@@ -40,7 +40,7 @@ def is_prolonged(words: list[bytes]) -> bool:
     return words[0] == b"EVAL" and words[1].startswith(_LOOP)
 
 
-def maybe_in_script(words: list[bytes], rng: random.Random, *, is_together: bool) -> list[bytes]:
+def maybe_in_script(words: list[bytes], rng: random.Random, *, is_single_leader: bool) -> list[bytes]:
     """Return the command itself, or sometimes a script with the same effect and reply."""
     kind = rng.random()
     is_long = kind < LONG_RATIO
@@ -49,32 +49,32 @@ def maybe_in_script(words: list[bytes], rng: random.Random, *, is_together: bool
     if kind >= LONG_RATIO + SHORT_RATIO:
         return words
     if kind >= LONG_RATIO + SHORT_RATIO / 2:
-        return with_undeclared_keys(words, is_together=is_together)
-    keys = _keys_in_script(words, is_together=is_together)
+        return with_undeclared_keys(words, is_single_leader=is_single_leader)
+    keys = _keys_in_script(words, is_single_leader=is_single_leader)
     if not keys:
         return words
     script = prolonged(_FORWARDING, rng) if is_long else _FORWARDING
     return [b"EVAL", script, b"%d" % len(keys), *keys, *words]
 
 
-def with_undeclared_keys(words: list[bytes], *, is_together: bool) -> list[bytes]:
+def with_undeclared_keys(words: list[bytes], *, is_single_leader: bool) -> list[bytes]:
     """Return a script that runs a command and declares no keys, or the command itself if that is not possible.
 
     Such a script waits for the earlier commands of its connection.
     """
-    keys = _keys_in_script(words, is_together=is_together)
+    keys = _keys_in_script(words, is_single_leader=is_single_leader)
     if not keys:
         return words
     other = keys[0] + b"other" if b"{" in keys[0] else b"{%b}other" % keys[0]
-    if not is_together and key_slot(other) != key_slot(keys[0]):
+    if not is_single_leader and key_slot(other) != key_slot(keys[0]):
         return words
     return [b"EVAL", _AFTER_ANOTHER_KEY, b"0", other, *words]
 
 
-def _keys_in_script(words: list[bytes], *, is_together: bool) -> list[bytes]:
+def _keys_in_script(words: list[bytes], *, is_single_leader: bool) -> list[bytes]:
     """Return the keys of a command, or an empty list if the command would behave differently in a script."""
     command = find_with_subcommand(words)
     if command is None or "noscript" in command.flags or ("blocking" in command.flags and words[0] != b"XREADGROUP"):
         return []
     keys = command.keys.of(words)
-    return keys if is_together or len(keys) == 1 else []
+    return keys if is_single_leader or len(keys) == 1 else []

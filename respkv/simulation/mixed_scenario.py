@@ -30,7 +30,7 @@ from respkv.simulation.seeds import (
     sometimes_before_ledgers,
     with_backups,
     with_gray_faults,
-    with_surveys,
+    with_startup_scans,
 )
 from respkv.simulation.sharded_scenario import mixed_with_shards
 
@@ -274,7 +274,9 @@ def _with_slices(scenario: Scenario, rng: random.Random) -> Scenario:
 def _beyond_memory(scenario: Scenario, rng: random.Random) -> Scenario:
     """Give the nodes more data than memory. Let nodes crash while they survey or move it."""
     features = scenario.features
-    scenario = replace(with_surveys(scenario), stocked=STOCKED, memtable_bytes=min(scenario.memtable_bytes, 1 << 14))
+    scenario = replace(
+        with_startup_scans(scenario), stocked=STOCKED, memtable_bytes=min(scenario.memtable_bytes, 1 << 14)
+    )
     if Feature.MAXMEMORY not in features:
         scenario = scenario.configured({"maxmemory": str(ROOMY_BYTES * (3 if Feature.INDEXES in features else 1))})
     # The stock must outlast the run, so a disk is lost only if nothing else takes or moves copies.

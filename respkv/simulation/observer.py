@@ -59,6 +59,8 @@ def _figures_of_shards(node: Node) -> dict[Feature, int]:
     store = node.store
     if not node.cluster.ring.shards:
         return {}
-    unloaded = (max(store.key_counts.live[each] - len(store.shards[each]), 0) for each in range(store.layout.ring_size))
+    unloaded = (
+        max(store.key_counts.live[each] - len(store.partitions[each]), 0) for each in range(store.layout.ring_size)
+    )
     parts = (part for key, each in store.elements.view().items() if is_sharded(key) for part in each.parts.values())
     return {Feature.MAXMEMORY: sum(unloaded), Feature.LARGE_COLLECTIONS: sum(part.is_divided() for part in parts)}

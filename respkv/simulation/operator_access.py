@@ -148,31 +148,35 @@ class Access:
     def revoke(self) -> None:
         """Revoke a login while a minority, which may be empty, is down or cut off. Then send a command to it."""
         rng, desk, network = self._rng, self._desk, self._world.network
-        away = rng.sample(self._members, rng.choice((1, 1, 1, len(self._members) // 2)))
-        away = away if desk.is_majority([host for host in self._members if host not in away]) else []
-        rest = [host for host in self._members if host not in away]
+        unreachable = rng.sample(self._members, rng.choice((1, 1, 1, len(self._members) // 2)))
+        unreachable = (
+            unreachable if desk.is_majority([host for host in self._members if host not in unreachable]) else []
+        )
+        rest = [host for host in self._members if host not in unreachable]
         is_down, breaks = rng.random() < 0.5, rng.random() < 0.7
-        self._watch([rng.choice(rest), *([] if is_down else away)])
-        desk.tell(f"{[host.index for host in away]} are {'killed' if is_down else 'cut off'}")
-        for host in away if is_down else ():
+        self._watch([rng.choice(rest), *([] if is_down else unreachable)])
+        desk.tell(f"{[host.index for host in unreachable]} are {'killed' if is_down else 'cut off'}")
+        for host in unreachable if is_down else ():
             host.process.kill()
-        directions = [_between(away, rest), _between(rest, away)]
+        directions = [_between(unreachable, rest), _between(rest, unreachable)]
         network.cut(directions[0] + directions[1], breaks=breaks)
         # The others may have noticed it, or not.
-        desk.pause(rng.choice((0.0, MISSED_S)) if away else 0.0)
+        desk.pause(rng.choice((0.0, MISSED_S)) if unreachable else 0.0)
         commands = [self._command(rng.choice(rest), rng.choice(REVOKING))]
         self._write_news(rest[0])
-        desk.pause(MISSED_S if away and not is_down else STEP_S)
+        desk.pause(MISSED_S if unreachable and not is_down else STEP_S)
         if is_down:
-            for host in away:
+            for host in unreachable:
                 desk.restart(host)
-            self._watch(away)
-        if away and rng.random() < 0.6:
-            commands.append(self._command(rng.choice(away), rng.choice((*OTHERS, RESET, DELETE)), has_majority=False))
+            self._watch(unreachable)
+        if unreachable and rng.random() < 0.6:
+            commands.append(
+                self._command(rng.choice(unreachable), rng.choice((*OTHERS, RESET, DELETE)), has_majority=False)
+            )
         network.block(late := rng.choice(directions), refuses=False)
         network.mend(directions[0] + directions[1], breaks=breaks)
         desk.tell(f"the network is healed, and the links {late} open last")
-        for _ in range(int(rng.choice(ONE_WAY_S) / STEP_S) if away else 0):
+        for _ in range(int(rng.choice(ONE_WAY_S) / STEP_S) if unreachable else 0):
             self._write_news(rest[0])
             desk.pause(STEP_S)
         network.unblock(late, refuses=False)
@@ -182,7 +186,7 @@ class Access:
             return desk.find_missing_link()
 
         desk.wait(find_obstacle)
-        self._check_watchers(away, commands)
+        self._check_watchers(unreachable, commands)
         self._end(possible_users([commands]))
 
     def _line(self, rules: str) -> str:
@@ -211,13 +215,13 @@ class Access:
         for watcher in self._watchers:
             watcher.read()
 
-    def _check_watchers(self, away: list[Host], commands: list[Command]) -> None:
+    def _check_watchers(self, unreachable: list[Host], commands: list[Command]) -> None:
         self._desk.wait(self._find_difference)
         self._desk.pause(STEP_S)
         rules = commands[0].rules
         carried_out = {each.rules for each in commands if code_of(each.reply) != "NOQUORUM"}
         for watcher in self._watchers:
-            is_missed = watcher.host in away and (watcher.password == REVOKED or rules in {"off", DELETE})
+            is_missed = watcher.host in unreachable and (watcher.password == REVOKED or rules in {"off", DELETE})
             if is_missed and self._name.encode() in watcher.messages + watcher.replies:
                 raise BrokenPromiseError(f"leaked: {watcher} has received a value that was written after `{rules}`")
             # A node that has removed the password itself has heard of that in time.

@@ -74,7 +74,7 @@ class OperatorRun:
         self._tell(f"{len(founders)} nodes start with {self._template}")
         world.start()
         try:
-            self._wait(lambda: "" if world.is_founded() else "the cluster is not founded")
+            self._wait(lambda: "" if world.is_bootstrapped() else "the cluster is not founded")
             self._agree()
             for name, number in scenario.actions:
                 self._rng = random.Random(number)
@@ -462,7 +462,7 @@ class OperatorRun:
 
     def _has_joined(self, host: Host) -> bool:
         node = host.process.node
-        return node is not None and node.cluster.is_founded and node.me in node.cluster.members
+        return node is not None and node.cluster.is_bootstrapped and node.me in node.cluster.members
 
     def leave(self) -> None:
         host = self._rng.choice(self._members)

@@ -63,7 +63,7 @@ def draw_pipelines(seed: int, *, nodes: int | None = None) -> Scenario:
 def play_pipelines(world: World) -> Iterator[str]:
     """Play such a seed, and return its violations."""
     world.start()
-    if unrest := world.wait(lambda: world.unrest() if world.is_founded() else "starting", PATIENCE_S):
+    if unrest := world.wait(lambda: world.unrest() if world.is_bootstrapped() else "starting", PATIENCE_S):
         yield f"not at rest after the start: {unrest}"
         return
     world.schedule.run_until(world.schedule.now + 2.5)

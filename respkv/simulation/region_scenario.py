@@ -20,7 +20,7 @@ from respkv.simulation.seeds import (
     draw_cached_ratio,
     sometimes_with_backups,
     sometimes_with_gray_faults,
-    with_surveys,
+    with_startup_scans,
 )
 from respkv.simulation.workload import COLLECTION_KINDS, REMOVABLE, STRINGS_OF_ELEMENTS
 
@@ -95,7 +95,7 @@ def draw_regions(seed: int) -> Scenario:
         scenario = scenario.configured({"anti-entropy-interval": "3"})
     if scenario.reaps and set(scenario.kinds).isdisjoint(REMOVABLE):
         scenario = replace(scenario, kinds=(*scenario.kinds[1:], rng.choice(list(REMOVABLE))))
-    scenario = _with_stock(with_surveys(sometimes_with_backups(scenario)), random.Random(f"region stock {seed}"))
+    scenario = _with_stock(with_startup_scans(sometimes_with_backups(scenario)), random.Random(f"region stock {seed}"))
     scenario = sometimes_with_gray_faults(scenario)
     return with_paging(replace(scenario, think_s=scenario.load_s * scenario.clients / PACKETS))
 

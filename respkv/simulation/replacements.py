@@ -85,7 +85,7 @@ class Replacement(Programs):
 
 def _has_forgotten(process: Process, *, dead: Process) -> bool:
     node = process.node
-    return node is not None and node.cluster.is_founded and dead.me not in node.cluster.members
+    return node is not None and node.cluster.is_bootstrapped and dead.me not in node.cluster.members
 
 
 def _has_vote(process: Process) -> bool:

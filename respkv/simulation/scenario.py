@@ -131,9 +131,9 @@ class Scenario:
     """How often the cache of the tables can answer for a key, so that a node need not wait for a read."""
     rows_before_serving: int = ROWS_BEFORE_SERVING
     """With more rows than this, a node that starts surveys its tables while it serves."""
-    survey_rows: int = 0
-    survey_read_s: float = 0.02
-    """If `survey_rows` is not 0, a read of the survey returns only so many rows, and takes up to this time."""
+    startup_scan_rows: int = 0
+    startup_scan_read_s: float = 0.02
+    """If `startup_scan_rows` is not 0, a read of the survey returns only so many rows, and takes up to this time."""
     aims_crashes: bool = False
     """Whether nodes also crash just while they survey, copy or clean up (see `encounters`)."""
     echoes: bool = False
@@ -281,7 +281,7 @@ class Scenario:
 
     def prefix(self, database: int) -> bytes:
         """Return what precedes the stored names of the keys of a database."""
-        return prefix_for(database, is_spread=self.directives.get("cluster-enabled") != "no")
+        return prefix_for(database, is_distributed=self.directives.get("cluster-enabled") != "no")
 
     def stored_prefix(self, database: int) -> bytes:
         """Return the prefix of the stored keys of a database. It differs from `prefix` if that is linearizable."""

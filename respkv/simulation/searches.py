@@ -188,7 +188,7 @@ class Searches(Programs):
         if len(packet) > 1 or self.rng.random() < 0.1:
             packet = [[b"MULTI"], *packet, [b"EXEC"]]
         elif Feature.LONG_SCRIPTS in scenario.features:
-            packet = [maybe_in_script(packet[0], self.rng, is_together=bool(scenario.prefix(story.database)))]
+            packet = [maybe_in_script(packet[0], self.rng, is_single_leader=bool(scenario.prefix(story.database)))]
         requests = yield from self.call(story.database, packet, region=region)
         writes = requests[1:-1] or requests
         if any(each.outcome is not Outcome.REFUSED for each in writes):

@@ -143,7 +143,7 @@ def _unload_keys(node: Node) -> None:
     if store_unloading.prepare_unloading(store):
         keep = node.load_queue.keys.keys() | node.coordinator.reads.compared_keys()
         for key in sorted(store.elements.stored.roots):
-            if key in store.shards[store.partition(key)]:
+            if key in store.partitions[store.partition(key)]:
                 node.statistics.unloaded_records_total += store_unloading.unload_keys(
                     store, store.partition(key), [key], keep=keep
                 )

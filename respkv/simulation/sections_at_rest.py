@@ -96,7 +96,7 @@ def _check_rows(store: Store, disk: Disk) -> Iterator[str]:
         partition = from_tables(number)[0]
         if root < store.flush_stamps[partition]:
             yield f"the rows of {key!r} are kept, although it was flushed"
-        elif key not in store.shards[partition]:
+        elif key not in store.partitions[partition]:
             cold_bytes[partition] += cells_bytes(root)
         elif key not in store.elements.stored.roots:
             yield f"{key!r} is in memory, and the store does not know that its row is a root"

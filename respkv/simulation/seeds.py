@@ -109,7 +109,7 @@ def _with_features(scenario: Scenario, forced: Collection[str]) -> Scenario:
     scenario = _with_factors(scenario, random.Random(f"factors {seed}"))
     if random.Random(f"sections {seed}").random() < 0.5:
         scenario = replace(scenario, section_cells=4)
-    scenario = with_surveys(replace(scenario, cached_ratio=draw_cached_ratio(seed)))
+    scenario = with_startup_scans(replace(scenario, cached_ratio=draw_cached_ratio(seed)))
     scenario = _with_databases(scenario, random.Random(f"databases {seed}"))
     for name, (ratio, change) in RARE.items():
         own = random.Random(f"{name} {seed}")
@@ -124,13 +124,16 @@ def draw_cached_ratio(seed: int) -> float:
     return random.Random(f"cached rows {seed}").choice((0.0, 0.3, 0.9))
 
 
-def with_surveys(scenario: Scenario) -> Scenario:
+def with_startup_scans(scenario: Scenario) -> Scenario:
     """Let most clusters serve before they have read their tables, and make those surveys last up to seconds."""
     rng = random.Random(f"surveys {scenario.seed}")
     if rng.random() < 0.15:
         return scenario
     return replace(
-        scenario, rows_before_serving=0, survey_rows=rng.choice((1, 2, 4)), survey_read_s=rng.choice((0.01, 0.05, 0.1))
+        scenario,
+        rows_before_serving=0,
+        startup_scan_rows=rng.choice((1, 2, 4)),
+        startup_scan_read_s=rng.choice((0.01, 0.05, 0.1)),
     )
 
 

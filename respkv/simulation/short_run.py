@@ -162,7 +162,7 @@ class ShortRun:
 
     def _why_not_started(self) -> str:
         world = self._world
-        if not world.is_founded():
+        if not world.is_bootstrapped():
             return "the cluster is not founded"
         starting = (
             process

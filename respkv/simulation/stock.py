@@ -97,8 +97,8 @@ class Stock(Programs):
 
     def _ask_surveyors(self) -> Program:
         while (yield LOOK_S) is None and not self.is_over:
-            if surveying := [process for process, node in self.world.nodes() if node.store.residency.unread]:
-                yield from self._ask(self.rng.choice(surveying))
+            if scanning := [process for process, node in self.world.nodes() if node.store.residency.unread]:
+                yield from self._ask(self.rng.choice(scanning))
 
     def _questions(self, database: int) -> list[Packet]:
         scenario = self.world.scenario

@@ -64,7 +64,7 @@ CHECKS = (
     caches.check_evictions,
     caches.check_limit,
     copies.check_idle,
-    copies.check_surveys,
+    copies.check_startup_scans,
 )
 """The checks of a healed cluster at rest that write nothing. Each one returns the violations that it found."""
 
@@ -165,7 +165,7 @@ def _play_alone(world: World, load: LinearizableLoad, backups: Backups) -> Itera
     """Play a scenario that has only a linearizable database. Few of its checks need a cluster at rest."""
     scenario, schedule = world.scenario, world.schedule
     world.start()
-    world.wait(lambda: "" if world.is_founded() else "starting", DRAIN_S)
+    world.wait(lambda: "" if world.is_bootstrapped() else "starting", DRAIN_S)
     load.start()
     faults = Faults(world, random.Random(world.rng.random()))
     faults.start()

@@ -233,7 +233,7 @@ class World:
             return f"has not replaced {min(lost)[:8]}, which lost its disk"
         return "sees partitions move" if ring.stage or not node.ring_changes.has_wanted_counts(ring) else ""
 
-    def is_founded(self) -> bool:
+    def is_bootstrapped(self) -> bool:
         """Return whether all founders run, are members and can reach each other."""
         is_started = len(self.present) == self._founders_count and self.is_connected()
         return is_started and all(process.me in node.cluster.members for process, node in self.nodes())

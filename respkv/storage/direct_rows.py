@@ -147,7 +147,7 @@ class DirectRows:
         return None if read is None else read(partition, key)
 
     def _is_in_memory(self, partition: int, key: bytes) -> bool:
-        return key in self._store.shards[partition]
+        return key in self._store.partitions[partition]
 
     def _is_dirty(self, partition: int, key: bytes) -> bool:
         return self._store.residency.is_on_its_way(partition, key)
@@ -190,10 +190,10 @@ class DirectRows:
     def _count_copies(self, copies: list[Change]) -> None:
         """Count new rows and tell the feed. As in the startup scan, they are kept in memory while there is room."""
         store = self._store
-        room_bytes = store.residency.survey_bytes_max(self._memory_bytes_max())
+        room_bytes = store.residency.startup_scan_bytes_max(self._memory_bytes_max())
         for partition, key, record in copies:
             store_loading.warm(store, partition, key, record, memory_bytes_max=room_bytes)
-            if key not in store.shards[partition]:
+            if key not in store.partitions[partition]:
                 # Count it as unloaded: `reloading` watches this counter to notice records that are only on disk.
                 self._statistics.unloaded_records_total += 1
         self.written_total += len(copies)

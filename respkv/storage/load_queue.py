@@ -193,7 +193,7 @@ class LoadQueue:
     def expected_bytes(self, partition: int, key: bytes) -> int:
         """Estimate how many bytes loading a key brings into memory: 0 if it is in memory already."""
         store = self._store
-        if store.residency.resident or key in store.shards[partition]:
+        if store.residency.resident or key in store.partitions[partition]:
             return 0
         counts = store.key_counts
         mean_bytes = max(counts.live_bytes[partition], 0) // max(counts.live[partition], 1)

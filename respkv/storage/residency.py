@@ -48,7 +48,7 @@ ABSENT_BYTES_MAX: Final = 2 << 20
 """The limit on the total length of the keys in the negative cache."""
 SPARING_SHARE: Final = 8
 """While memory exceeds its limit by more than `limit // SPARING_SHARE`, recently used records are unloaded too."""
-SURVEY_SHARE: Final = 8
+STARTUP_SCAN_SHARE: Final = 8
 """Once some records do not fit, the survey leaves `limit // SURVEY_SHARE` free, so that its rows displace no others."""
 
 
@@ -169,7 +169,7 @@ class Residency:
 
     # --- the survey
 
-    def begin_survey(self, partitions: Iterable[int]) -> None:
+    def begin_startup_scan(self, partitions: Iterable[int]) -> None:
         """Note that all rows of these partitions are unread."""
         for partition in partitions:
             self.unread[partition] = 0
@@ -182,7 +182,9 @@ class Residency:
         for partition in self.unread:
             self.note_row(partition, stamp)
 
-    def advance_survey(self, partition: int, next_hash: int, *, rows_count: int, keys_count: int, size: int) -> None:
+    def advance_startup_scan(
+        self, partition: int, next_hash: int, *, rows_count: int, keys_count: int, size: int
+    ) -> None:
         """Note that the survey has read a partition up to a hash. The other arguments describe its last batch."""
         ratio = (HASH_MAX - next_hash) / max(next_hash - self.unread[partition], 1)
         self.unread[partition] = next_hash
@@ -190,15 +192,17 @@ class Residency:
             # Extrapolate: keys are distributed evenly over the hashes.
             self._unread_sizes[partition] = int(rows_count * ratio), int(keys_count * ratio), int(size * ratio)
 
-    def end_survey(self, partition: int) -> None:
+    def end_startup_scan(self, partition: int) -> None:
         """Note that a partition has no unread rows. The store stays bounded until the next call of `bound`."""
         self.unread.pop(partition, None)
         self._unread_sizes.pop(partition, None)
         self._derive()
 
-    def survey_bytes_max(self, memory_bytes_max: int) -> int:
+    def startup_scan_bytes_max(self, memory_bytes_max: int) -> int:
         """Return up to which size of the store the survey keeps rows in memory, given `maxmemory`."""
-        return memory_bytes_max - memory_bytes_max // SURVEY_SHARE if self.has_unloaded_values else memory_bytes_max
+        return (
+            memory_bytes_max - memory_bytes_max // STARTUP_SCAN_SHARE if self.has_unloaded_values else memory_bytes_max
+        )
 
     def is_unread(self, partition: int, key: bytes) -> bool:
         cursor = self.unread.get(partition)

@@ -76,18 +76,18 @@ def sweep(store: Store, partition: int) -> None:
     for key, record in kept.items():
         store.trees.replace(partition, key, ABSENT, identity(record))
     if store.residency.may_have_rows(partition, flush_stamp=store.flush_stamps[partition]):
-        store_loading.begin_survey(store, [partition])
+        store_loading.begin_startup_scan(store, [partition])
     else:
-        store_loading.end_survey(store, partition)
+        store_loading.end_startup_scan(store, partition)
 
 
-def unpurged_ranges(store: Store) -> dict[range, bytes]:
+def ranges_with_flushed_rows(store: Store) -> dict[range, bytes]:
     """Return the partitions in which the survey has met flushed rows, with their flush stamps."""
     stamps = store.flush_stamps
     return {
         run: stamp
-        for stamp in sorted({stamps[partition] for partition in store.unpurged})
-        for run in runs_of(sorted([partition for partition in store.unpurged if stamps[partition] == stamp]))
+        for stamp in sorted({stamps[partition] for partition in store.with_flushed_rows})
+        for run in runs_of(sorted([partition for partition in store.with_flushed_rows if stamps[partition] == stamp]))
     }
 
 

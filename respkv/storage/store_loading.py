@@ -1,7 +1,7 @@
 """Loads rows from the tables (RocksDB) into a `Store`. Pure.
 
 A row is loaded because a request needs its key (`cold`, `loaded`), because the node starts or takes over a partition
-(`warm`), or because the *survey*, a background scan, reads all rows to count them (`survey`).
+(`warm`), or because the *survey*, a background scan, reads all rows to count them (`startup_scan`).
 
 Rule: Each row is added to the counts and to its hash tree exactly once, whichever of these paths reads it first.
 `residency` knows which rows the survey has not read yet.
@@ -27,7 +27,7 @@ def recall(store: Store, partition: int, key: bytes) -> bool:
     """Load a key if that needs no disk access. Returns whether it is now in memory, or known to be absent."""
     if store.residency.resident:
         return True
-    record = store.shards[partition].get(key)
+    record = store.partitions[partition].get(key)
     if record is not None:
         store.residency.reference_bits.note_use(record)
         return True
@@ -64,7 +64,7 @@ def load_blocking(store: Store, key: bytes) -> bool:
 
 def loaded(store: Store, partition: int, key: bytes, record: bytes | None) -> None:
     """Add the result of a load to memory, unless the key is there already. `record` is None if it has no row."""
-    shard = store.shards[partition]
+    shard = store.partitions[partition]
     if key in shard:
         return
     if record is not None and is_root(record):
@@ -108,7 +108,7 @@ def warm(store: Store, partition: int, key: bytes, record: bytes, *, memory_byte
     if record < store.flush_stamps[partition]:
         return
     record = without_flushed(record, store.flush_stamps[partition])
-    if key in store.shards[partition]:
+    if key in store.partitions[partition]:
         store.merge_other(partition, key, record)
         return
     if store.feed.is_on:
@@ -119,44 +119,46 @@ def warm(store: Store, partition: int, key: bytes, record: bytes, *, memory_byte
 def warm_divided(store: Store, partition: int, key: bytes, collection: Collection) -> None:
     """Count and keep a large collection when the node starts."""
     collection.flush(store.flush_stamps[partition])
-    if key in store.shards[partition]:
+    if key in store.partitions[partition]:
         # The replayed log has further changes of this key.
         collection.merge(store.open(partition, key))
     store.update(partition, key, collection)
 
 
-def begin_survey(store: Store, partitions: list[int]) -> None:
+def begin_startup_scan(store: Store, partitions: list[int]) -> None:
     """Note that the counts and trees of these partitions cover only what is in memory."""
     store.trees.spoil(partitions)
-    store.residency.begin_survey(partitions)
+    store.residency.begin_startup_scan(partitions)
 
 
-def survey(
+def startup_scan(
     store: Store, partition: int, rows: list[tuple[bytes, bytes]], next_hash: int | None, *, memory_bytes_max: int
 ) -> None:
     """Count the next unread rows of a partition, which end before `next_hash`. The rows must be up to date."""
-    shard, flush_stamp, counts = store.shards[partition], store.flush_stamps[partition], store.key_counts
+    shard, flush_stamp, counts = store.partitions[partition], store.flush_stamps[partition], store.key_counts
     keys_before, bytes_before = counts.live[partition], counts.live_bytes[partition]
-    bytes_max = store.residency.survey_bytes_max(memory_bytes_max)
+    bytes_max = store.residency.startup_scan_bytes_max(memory_bytes_max)
     for key, record in rows:
         if key in shard:
             continue
         if is_root(record):
-            _survey_root(store, partition, key, record, memory_bytes_max=bytes_max)
+            _startup_scan_root(store, partition, key, record, memory_bytes_max=bytes_max)
         elif record < flush_stamp:
-            store.unpurged.add(partition)
+            store.with_flushed_rows.add(partition)
         # The large collections of earlier formats are always in memory.
         elif not refers_to_rows(record):
             left = without_flushed(record, flush_stamp) if flush_stamp else record
             store.count_row(partition, key, left, memory_bytes_max=bytes_max, keeps_dead=False)
     if next_hash is None:
-        end_survey(store, partition)
+        end_startup_scan(store, partition)
     else:
         keys_count, size = counts.live[partition] - keys_before, counts.live_bytes[partition] - bytes_before
-        store.residency.advance_survey(partition, next_hash, rows_count=len(rows), keys_count=keys_count, size=size)
+        store.residency.advance_startup_scan(
+            partition, next_hash, rows_count=len(rows), keys_count=keys_count, size=size
+        )
 
 
-def _survey_root(store: Store, partition: int, key: bytes, root: bytes, *, memory_bytes_max: int) -> None:
+def _startup_scan_root(store: Store, partition: int, key: bytes, root: bytes, *, memory_bytes_max: int) -> None:
     if root < store.flush_stamps[partition]:
         store.drop_root(partition, key)
     elif _is_partly_flushed(store, partition, root):
@@ -164,14 +166,14 @@ def _survey_root(store: Store, partition: int, key: bytes, root: bytes, *, memor
         _load_root(store, partition, key, root)
     else:
         store.count_row(partition, key, identity(root), memory_bytes_max=memory_bytes_max, keeps_dead=False)
-        if key in store.shards[partition]:
+        if key in store.partitions[partition]:
             store.elements.hold_root(key, root)
         else:
             store.elements.stored.cold_bytes[partition] += cells_bytes(root)
             store.large_keys.note_row(key, root)
 
 
-def end_survey(store: Store, partition: int) -> None:
-    store.residency.end_survey(partition)
+def end_startup_scan(store: Store, partition: int) -> None:
+    store.residency.end_startup_scan(partition)
     if partition not in store.unswept:
         store.trees.trust(partition)

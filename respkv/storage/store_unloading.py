@@ -69,7 +69,9 @@ def drop_absent(store: Store, *, keep: Container[bytes]) -> None:
 
 def forget_absent(store: Store, partition: int) -> bool:
     """Remove a partition's entries of absent keys, unless records may leave memory. Returns whether it removed any."""
-    absent = [] if store.residency.bounded else [key for key, record in store.shards[partition].items() if not record]
+    absent = (
+        [] if store.residency.bounded else [key for key, record in store.partitions[partition].items() if not record]
+    )
     for key in absent:
         store.remove(partition, key)
     return len(absent) > 0

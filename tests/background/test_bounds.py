@@ -88,7 +88,7 @@ class Cluster(Scene):
         self.wait_until(lambda: not self.total(lambda node: node.store.frozen is not None), step_s=0.01)
         for _, node in self.world.nodes():
             store = node.store
-            while store_unloading.unload(store, 0, keep=node.load_queue.keys, partitions_max=len(store.shards)):
+            while store_unloading.unload(store, 0, keep=node.load_queue.keys, partitions_max=len(store.partitions)):
                 pass
             store.elements.cache.unload(1 << 40)
 
@@ -263,12 +263,12 @@ def replica_catches_up(cluster: Cluster, *, has: list[list[Any]], misses: list[l
     cluster.do(["SET", "first", 1], *has)
     cluster.wait_for_rest()
     cluster.cool()
-    away = cluster.world.processes[-1]
-    away.kill()
+    unreachable = cluster.world.processes[-1]
+    unreachable.kill()
     cluster.run(5)
     cluster.do(*misses)
     cluster.measure()
-    away.start()
+    unreachable.start()
     yield lambda: not cluster.world.unrest() and cluster.are_equal()
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from respkv.background.loop_share import OWED_S_MAX, SURVEY_SHARE, USUAL_SHARE, LoopShare
+from respkv.background.loop_share import OWED_S_MAX, STARTUP_SCAN_SHARE, USUAL_SHARE, LoopShare
 from respkv.node import turns
 from respkv.node.upkeep.reloading import reload
 from respkv.storage import store_loading
@@ -20,31 +20,31 @@ LONE_COUNT = 500
 IsDone = Callable[[], bool]
 
 
-def background_ratio(*, clients_s: float, idle_s: float, is_surveying: bool) -> float:
+def background_ratio(*, clients_s: float, idle_s: float, is_scanning: bool) -> float:
     share, now, given_s = LoopShare(), 0.0, 0.0
     for _ in range(50_000):
         now += idle_s + clients_s
-        owed_s = share.take(now, clients_s=clients_s, is_surveying=is_surveying)
+        owed_s = share.take(now, clients_s=clients_s, is_scanning=is_scanning)
         now, given_s = now + owed_s, given_s + owed_s
         share.paid(now)
     return given_s / now
 
 
 @pytest.mark.parametrize("clients_s", [0.0005, 0.004, 0.1])
-@pytest.mark.parametrize(("is_surveying", "expected"), [(False, USUAL_SHARE), (True, SURVEY_SHARE)])
-def test_the_share_does_not_depend_on_the_length_of_turns(clients_s, is_surveying, expected):
-    ratio = background_ratio(clients_s=clients_s, idle_s=0.0, is_surveying=is_surveying)
+@pytest.mark.parametrize(("is_scanning", "expected"), [(False, USUAL_SHARE), (True, STARTUP_SCAN_SHARE)])
+def test_the_share_does_not_depend_on_the_length_of_turns(clients_s, is_scanning, expected):
+    ratio = background_ratio(clients_s=clients_s, idle_s=0.0, is_scanning=is_scanning)
     assert ratio == pytest.approx(expected, rel=0.02)
 
 
-@pytest.mark.parametrize(("is_surveying", "idle_s"), [(False, 0.0002), (True, 0.0006)])
-def test_clients_that_leave_some_time_free_are_never_held_up(is_surveying, idle_s):
-    assert background_ratio(clients_s=0.001, idle_s=idle_s, is_surveying=is_surveying) == 0
+@pytest.mark.parametrize(("is_scanning", "idle_s"), [(False, 0.0002), (True, 0.0006)])
+def test_clients_that_leave_some_time_free_are_never_held_up(is_scanning, idle_s):
+    assert background_ratio(clients_s=0.001, idle_s=idle_s, is_scanning=is_scanning) == 0
 
 
 @pytest.mark.parametrize(("clients_s", "owed_s"), [(0.1, 0.0), (0.5, OWED_S_MAX), (5.0, 0.0)])
 def test_a_single_long_turn_holds_up_the_sockets_briefly_or_not_at_all(clients_s, owed_s):
-    assert LoopShare().take(10.0, clients_s=clients_s, is_surveying=True) == owed_s
+    assert LoopShare().take(10.0, clients_s=clients_s, is_scanning=True) == owed_s
 
 
 def saturate(world: World, is_done: IsDone, *, within_s: float) -> bool:
@@ -61,7 +61,7 @@ def saturate(world: World, is_done: IsDone, *, within_s: float) -> bool:
     while not is_done() and world.now < end:
         client.post("SET busy 1")
         spend(CLIENT_TURN_S)
-        until = world.now + share.take(world.now, clients_s=CLIENT_TURN_S, is_surveying=node.table_survey.is_under_way)
+        until = world.now + share.take(world.now, clients_s=CLIENT_TURN_S, is_scanning=node.startup_scan.is_under_way)
         while world.now < until and (node.rows.scanned or node.has_background_work(world.now)):
             unread = [each for each in process.arrivals if each[0] != turns.SCANNED]
             process.arrivals = [each for each in process.arrivals if each[0] == turns.SCANNED]
@@ -78,12 +78,12 @@ def fill(world: World, command: str, count: int) -> None:
         assert b"-" not in client.ask(*[command.format(number) for number in range(first, first + 500)])
 
 
-def survey() -> tuple[World, IsDone]:
+def startup_scan() -> tuple[World, IsDone]:
     world = World()
     fill(world, "SET k{} v", 2000)
     world.processes[0].flush_to_tables()
     store = world.nodes[0].store
-    store_loading.begin_survey(store, list(range(world.ring.size)))
+    store_loading.begin_startup_scan(store, list(range(world.ring.size)))
     return world, lambda: not store.residency.unread
 
 
@@ -150,7 +150,7 @@ def anti_entropy() -> tuple[World, IsDone]:
     ("begin", "within_s"),
     [
         # One step after each turn of the clients would take twice as long, or more.
-        (survey, 1),
+        (startup_scan, 1),
         (expiry, 0.8),
         (indexing, 1),
         # These wait for a load, a peer or a timer after each step, and so for the next turn of the clients.

@@ -137,7 +137,7 @@ def test_node_does_not_remember_every_absent_key_that_clients_ask_for() -> None:
     client("CONFIG", "SET", "maxmemory", "0")
     for first in range(0, ABSENT_KEYS_MAX + 4000, 2000):
         client("MGET", *[f"missing:{number}" for number in range(first, first + 2000)])
-    assert sum(map(len, process.node.store.shards)) <= ABSENT_KEYS_MAX
+    assert sum(map(len, process.node.store.partitions)) <= ABSENT_KEYS_MAX
     assert client("GET", "{tag}5") == b"value"
 
 

@@ -29,12 +29,15 @@ def test_each_replica_has_a_line(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_a_missing_key_is_explained(capsys: pytest.CaptureFixture[str]) -> None:
-    empty, away = Replica("a", "::1", 7001, "primary", "in step"), Replica("b", "::1", 7002, "primary", "unreachable")
+    empty, unreachable = (
+        Replica("a", "::1", 7001, "primary", "in step"),
+        Replica("b", "::1", 7002, "primary", "unreachable"),
+    )
     deleted, held = (
         Replica("c", "::1", 7003, "primary", "stale", "7.0@aa"),
         Replica("d", "::1", 7004, "primary", "stale", type="string"),
     )
-    for replicas in ([empty, empty], [empty, deleted], [empty, away], [empty, deleted, held]):
+    for replicas in ([empty, empty], [empty, deleted], [empty, unreachable], [empty, deleted, held]):
         print_parts(*absence(Whereabouts("k", 1, 0, [], replicas)))
     assert [line for line in capsys.readouterr().out.splitlines() if line] == [
         "There is no such key.",

@@ -35,7 +35,7 @@ def test_all_ports_stay_and_new_nodes_get_their_own(tmp_path: Path) -> None:
     assert ports == [[7101, 7201, 7301], [7102, 7202, 7302], [7103, 7203, 7303]]
     assert [
         line.split("  ")[1:2] + re.findall(r"\S+://\S+", line)
-        for line in urls_for_clients(grown, [*grown.nodes], is_spread=True)[1:]
+        for line in urls_for_clients(grown, [*grown.nodes], is_distributed=True)[1:]
     ] == [
         ["a single server", "redis://127.0.0.1:7101/1"],
         ["Sentinel", "redis-sentinel://127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203/1#db1"],

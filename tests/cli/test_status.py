@@ -166,32 +166,32 @@ def test_a_change_that_waits_for_a_dead_node_says_what_to_do() -> None:
     assert line.endswith(" leave n2")
 
 
-def shared_address(*, away: str, running: str) -> list[str]:
+def shared_address(*, unreachable: str, running: str) -> list[str]:
     """Return the warnings if n1 runs at the address of n2, which is down. The arguments are their standings."""
     status, replace = status_of("up", "down", "up"), msgspec.structs.replace
     first, second, third = status.nodes
-    second = replace(second, standing=away, port=first.port, cluster_port=first.cluster_port, name="n2")
+    second = replace(second, standing=unreachable, port=first.port, cluster_port=first.cluster_port, name="n2")
     nodes = [replace(first, standing=running, name="n1"), second, replace(third, name="n3")]
     return [line.plain for line in warnings(Status(replace(status.cluster, waits=True), nodes))]
 
 
 def test_a_node_that_returns_to_its_directory_is_not_made_to_leave() -> None:
     # It had run on an empty one. The advice was `leave n2`, after which the cluster had lost both nodes.
-    line = shared_address(away="joining", running="leaving")[-1]
+    line = shared_address(unreachable="joining", running="leaving")[-1]
     assert line.startswith("[WARN] n1 is back at its address, and is leaving because n2 was to take its place. ")
     assert "respkv cancel" in line
 
 
 @pytest.mark.parametrize(
-    ("away", "running", "line"),
+    ("unreachable", "running", "line"),
     [
         ("member", "joining", "[INFO] the directory at the same address is new: n1 takes the place of n2"),
         ("joining", "member", "[INFO] n2 holds no data, and n1 runs at its address: n2 is removed from the members"),
         ("member", "member", "[WARN] no data moves while nodes are down. If they do not come back: respkv leave n2"),
     ],
 )
-def test_two_members_with_one_address(away: str, running: str, line: str) -> None:
-    assert shared_address(away=away, running=running)[-1] == line
+def test_two_members_with_one_address(unreachable: str, running: str, line: str) -> None:
+    assert shared_address(unreachable=unreachable, running=running)[-1] == line
 
 
 def test_a_node_that_has_left_may_be_stopped(capsys: pytest.CaptureFixture[str]) -> None:

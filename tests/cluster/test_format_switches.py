@@ -72,14 +72,14 @@ def test_a_command_names_the_nodes_that_are_behind_or_away_and_nothing_is_marked
     restart(scene, 1, newest_format=2)
     scene.process(2).kill()
     scene.run(6.0)
-    away = scene.process(2).me[:8]
+    unreachable = scene.process(2).me[:8]
     (address,) = (each for each in scene.node(0).membership.addresses() if each.node == scene.process(1).me)
     (reply,) = scene.ask(0, "RESPKV FORMAT 3")
     assert (
         f"behind and must be upgraded: {address.node[:8]} at {address.host}:{address.port} (respkv 0.1.0, format 2);"
         in str(reply)
     )
-    assert f"away and must be started, or removed from the cluster: {away} at " in str(reply)
+    assert f"away and must be started, or removed from the cluster: {unreachable} at " in str(reply)
     assert not scene.node(0).upgrades.want(formats.FOLDS)
     scene.run(1.0)
     assert (marks(scene), scene.node(0).cluster.ring.epoch) == ([2] * 4, 1)
@@ -161,7 +161,7 @@ def test_a_fresh_node_is_marked_before_it_uses_the_ring_and_is_free_again_after_
     newcomer = scene.process(3)
     newcomer.start()
     assert marks(scene)[3] == 2
-    scene.wait_until(lambda: scene.node(3).cluster.is_founded, step_s=STEP_S)
+    scene.wait_until(lambda: scene.node(3).cluster.is_bootstrapped, step_s=STEP_S)
     assert marks(scene)[3] == 3
     scene.wait_until(lambda: newcomer.me in scene.node(0).cluster.ring.voters)
     node = newcomer.me

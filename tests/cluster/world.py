@@ -119,9 +119,9 @@ class World:
         process = self.processes[index] = self._process(index, wall_offset_ms=wall_offset_ms)
         self._begin(process, delay_s=0.0)
 
-    def cut(self, lefts: set[int], rights: set[int]) -> None:
+    def cut(self, lefts: set[int], permissions: set[int]) -> None:
         """Silently drop everything between the two sides."""
-        self.cuts |= {(a, b) for a in lefts for b in rights} | {(b, a) for a in lefts for b in rights}
+        self.cuts |= {(a, b) for a in lefts for b in permissions} | {(b, a) for a in lefts for b in permissions}
 
     def heal(self) -> None:
         self.cuts.clear()

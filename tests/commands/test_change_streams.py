@@ -12,7 +12,7 @@ from respkv.config.change_streams import WatchedKeys
 from respkv.databases import linearizable_prefix
 from respkv.engine.users import User
 from respkv.node.clients.session import GET
-from respkv.node.clients.shortcuts import Rights
+from respkv.node.clients.shortcuts import Permissions
 from tests.simulation.scene import Scene
 from tests.support.harness import World
 from tests.support.script import ask, play, show
@@ -173,9 +173,9 @@ def test_no_command_on_any_node_shows_a_barred_stream() -> None:
 
 
 def test_the_fast_check_of_permissions_knows_barred_streams() -> None:
-    rights = Rights(User(b"u").with_rules([b"+@all", b"~changes:*"]).barred_from(WatchedKeys(15, {0: b"*"})))
+    permissions = Permissions(User(b"u").with_rules([b"+@all", b"~changes:*"]).barred_from(WatchedKeys(15, {0: b"*"})))
     names = (b"changes:0", b"changes:1")
-    assert [rights.allow(GET, [b"GET", name], [linearizable_prefix(15) + name]) for name in names] == [False, True]
+    assert [permissions.allow(GET, [b"GET", name], [linearizable_prefix(15) + name]) for name in names] == [False, True]
 
 
 def test_a_waiting_reader_gets_nothing_after_the_pattern_has_widened() -> None:

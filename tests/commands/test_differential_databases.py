@@ -47,14 +47,14 @@ def line(rng, forms):
     return [rng.choice(choices.get(word, [word.encode()])) for word in rng.choice(forms).split()]
 
 
-def packet(rng, database, *, is_spread):
+def packet(rng, database, *, is_distributed):
     """Return commands that begin in a database, perhaps as a transaction."""
     lines = []
     for _ in range(rng.randint(1, 6)):
         chance = rng.random()
         if chance < 0.01:
             words = [b"FLUSHDB"]
-        elif chance < 0.3 and (database or not is_spread):
+        elif chance < 0.3 and (database or not is_distributed):
             words = [b"EVAL", LIST, b"0"] if chance < 0.05 else [b"EVAL", CALL, b"0", *line(rng, IN_SCRIPTS)]
         else:
             words = line(rng, IN_SCRIPTS + OTHERS)
@@ -69,10 +69,10 @@ def contents(client, database):
     return {key: decoded(client.ask([b"TYPE", key], [b"EXPIRETIME", key])) for key in keys}
 
 
-def compare(ours, theirs, *, seed, packets_count, is_spread):
+def compare(ours, theirs, *, seed, packets_count, is_distributed):
     rng, database = random.Random(seed), 0
     for _ in range(packets_count):
-        lines, after = packet(rng, database, is_spread=is_spread)
+        lines, after = packet(rng, database, is_distributed=is_distributed)
         assert plain(decoded(ours.ask(*lines))) == plain(decoded(theirs.ask(*lines))), (database, lines)
         database = after
     for database in DATABASES:
@@ -84,7 +84,7 @@ def compare(ours, theirs, *, seed, packets_count, is_spread):
 def test_random_commands_over_several_databases_get_the_replies_of_redis(tmp_path, nodes, spread):
     world = World(nodes, epoch_ms=time.time_ns() // 1_000_000, cluster_enabled=spread)
     with stock_server(tmp_path) as path, StockConnection(path) as theirs:
-        compare(world.connect(), theirs, seed=nodes, packets_count=500, is_spread=spread == "yes")
+        compare(world.connect(), theirs, seed=nodes, packets_count=500, is_distributed=spread == "yes")
 
 
 @pytest.mark.slow
@@ -95,7 +95,7 @@ def test_random_commands_in_a_linearizable_database_get_the_replies_of_redis(tmp
     with stock_server(tmp_path) as path, StockConnection(path) as theirs:
         assert ours.ask("SELECT 2") == theirs.ask("SELECT 2")
         for _ in range(300):
-            lines, _ = packet(rng, 2, is_spread=True)
+            lines, _ = packet(rng, 2, is_distributed=True)
             refused = {b"SELECT", b"MOVE", b"DB", *([b"FLUSHDB"] if [b"MULTI"] in lines else [])}
             lines = [words for words in lines if refused.isdisjoint(words)] or [[b"PING"]]
             assert plain(decoded(ours.ask(*lines))) == plain(decoded(theirs.ask(*lines))), lines

@@ -16,12 +16,12 @@ from tests.simulation.scene import Scene, both_ways
 NO_REPAIRS = {"anti-entropy-interval": "0", "max-hint-window": "0", "read-repair": "off"}
 
 
-def write_without(scene: Scene, away: int, *lines: str) -> None:
-    scene.process(away).kill()
+def write_without(scene: Scene, unreachable: int, *lines: str) -> None:
+    scene.process(unreachable).kill()
     scene.run(2.0)
-    assert not any(isinstance(reply, Exception) for reply in scene.ask((away + 1) % 3, *lines))
+    assert not any(isinstance(reply, Exception) for reply in scene.ask((unreachable + 1) % 3, *lines))
     scene.run(1.0)
-    scene.process(away).start()
+    scene.process(unreachable).start()
     scene.wait_for_rest()
     scene.run(1.5)
 
@@ -49,14 +49,18 @@ def assert_listed(scene: Scene, names: list[str], *, nodes: tuple[int, ...] = (0
 
 def let_all_replicas_differ(scene: Scene) -> list[str]:
     """Each replica lacks a third of the keys, and has keys that were deleted. Returns the keys that exist."""
-    scene.ask(0, *(f"SET gone{away}:{number} v" for away in range(3) for number in range(20)))
-    for away in range(3):
+    scene.ask(0, *(f"SET gone{unreachable}:{number} v" for unreachable in range(3) for number in range(20)))
+    for unreachable in range(3):
         write_without(
             scene,
-            away,
-            *(line for number in range(20) for line in (f"SET k{away}:{number} v", f"DEL gone{away}:{number}")),
+            unreachable,
+            *(
+                line
+                for number in range(20)
+                for line in (f"SET k{unreachable}:{number} v", f"DEL gone{unreachable}:{number}")
+            ),
         )
-    return [f"k{away}:{number}" for away in range(3) for number in range(20)]
+    return [f"k{unreachable}:{number}" for unreachable in range(3) for number in range(20)]
 
 
 @pytest.mark.slow
@@ -85,8 +89,8 @@ def test_nodes_of_an_earlier_release_are_asked_by_the_rpcs_that_they_know(monkey
 @pytest.mark.slow
 def test_equal_counts_do_not_hide_that_replicas_lack_different_keys() -> None:
     scene = Scene(directives=NO_REPAIRS)
-    for away in range(3):
-        write_without(scene, away, f"SET {{tag}}{away} v")
+    for unreachable in range(3):
+        write_without(scene, unreachable, f"SET {{tag}}{unreachable} v")
     assert_listed(scene, ["{tag}0", "{tag}1", "{tag}2"])
 
 

@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
-from respkv.cluster.published import ID_DIGITS, decode_hints, encode_away, encode_hints
+from respkv.cluster.published import ID_DIGITS, decode_hints, encode_hints, encode_unreachable
 from respkv.commands.keys.partition_walk import Walk
 from respkv.engine.context import Request
 from tests.support.harness import World
@@ -55,7 +55,7 @@ def test_replicas_that_lack_writes_are_not_asked_for_keys() -> None:
 
 @given(st.lists(NODES, max_size=40, unique_by=lambda node: node[:ID_DIGITS]))
 def test_unreachable_nodes_fit_into_gossip(nodes: list[str]) -> None:
-    text = encode_away(nodes)
+    text = encode_unreachable(nodes)
     assert len(text) <= APPLICATION_TEXT_LEN_MAX
     if len(nodes) <= 28:
         assert set(filter(None, text.split(","))) == {node[:ID_DIGITS] for node in nodes}

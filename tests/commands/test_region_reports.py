@@ -64,7 +64,7 @@ def test_a_region_that_is_away_is_named_with_its_lag_and_the_remedy(capsys):
     scene.run(15)
     status = status_of(scene, 0)
     eu, us = status.regions
-    assert (eu.is_away, us.is_away, us.up, us.keys, us.lags_ms) == (False, True, 0, None, {})
+    assert (eu.is_unreachable, us.is_unreachable, us.up, us.keys, us.lags_ms) == (False, True, 0, None, {})
     assert 12_000 < eu.lags_ms["us"] < 16_000
     _, titles, _, far, warning = lines_of(capsys, *shown.regions(status), *warnings(status))
     assert (titles, far) == ("Region Up Copies Keys Size Lag to eu Lag to us", "us 0/2 2 ? ? ? -")
@@ -74,7 +74,7 @@ def test_a_region_that_is_away_is_named_with_its_lag_and_the_remedy(capsys):
     both = joined([status, status_of(scene, 3)]).status
     assert {node.state for node in both.nodes} == {"up"}
     assert sum(node.hints_held_for for node in both.nodes) == 2
-    assert (both.regions[1].is_away, both.regions[1].keys) == (True, 1)
+    assert (both.regions[1].is_unreachable, both.regions[1].keys) == (True, 1)
     assert both.regions[1].lags_ms["eu"] > 12_000
 
     scene.mend(*scene.around("us"))

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from respkv import formats
-from respkv.cluster.published import SURVEY
+from respkv.cluster.published import STARTUP_SCAN
 from respkv.cluster.upgrades import Upgrades
 from respkv.commands.keys.listings import Gleaned, GleanRequest, KeysAnswer, agreed_start
 from respkv.transport import frames
@@ -122,10 +122,10 @@ def test_the_cached_choice_of_readers_follows_the_quorum_and_what_nodes_publish(
         return {receiver for _, receiver, kind, body in world.messages if kind == frames.REQUEST and b"tally" in body}
 
     (first,) = asked()
-    membership, surveying = type(world.nodes[0].context.membership), (world.processes[first].address.node, SURVEY)
+    membership, scanning = type(world.nodes[0].context.membership), (world.processes[first].address.node, STARTUP_SCAN)
     value_of = membership.application_value
     monkeypatch.setattr(
-        membership, "application_value", lambda self, *of: 50 if of == surveying else value_of(self, *of)
+        membership, "application_value", lambda self, *of: 50 if of == scanning else value_of(self, *of)
     )
     assert asked() == {1, 2} - {first}
     client("RESPKV", "QUORUM", "R", 3)

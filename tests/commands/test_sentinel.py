@@ -21,7 +21,9 @@ def address_of(world, index):
 
 def leader_of(world, database, *, asked=0):
     node = world.nodes[asked]
-    partition = node.store.layout.partitions_behind(prefix_for(database, is_spread=node.cluster.is_spread)).start
+    partition = node.store.layout.partitions_behind(
+        prefix_for(database, is_distributed=node.cluster.is_distributed)
+    ).start
     return world.processes.index(world.by_node[node.coordinator.table.first_live[partition]])
 
 
@@ -48,7 +50,7 @@ def switches(listener):
 def test_all_nodes_name_the_leader_of_each_database(spread):
     world = World(5, cluster_enabled=spread)
     # The empty key is in the first partition of a spread database.
-    leaders = [world.leader_of(prefix_for(number, is_spread=spread == "yes")) for number in range(DATABASES)]
+    leaders = [world.leader_of(prefix_for(number, is_distributed=spread == "yes")) for number in range(DATABASES)]
     expected = {b"db%d" % number: address_of(world, leader) for number, leader in enumerate(leaders)}
     expected[b"mymaster"] = expected[b"db0"]
     for client in map(world.connect, range(5)):

@@ -68,12 +68,12 @@ def test_routes_keep_their_rules(drawn: tuple[RouteTable, View, Quorums]) -> Non
         assert fallbacks == set(able[: len(fallbacks)])
         # One node keeps the hints of each owner that is away, if that is possible.
         owners = [owner for _, owners in route.fallback_peers for owner in owners] + list(route.local_owners)
-        away = primaries - view.usable
+        unreachable = primaries - view.usable
         assert len(owners) == len(set(owners))
-        assert set(owners) <= away
+        assert set(owners) <= unreachable
         fallbacks = (view.usable - view.rebuilding - primaries) if view.sloppy else frozenset()
         if primaries & view.usable or fallbacks:
-            assert set(owners) == away
+            assert set(owners) == unreachable
         # Primaries with all their data count, and fallbacks while the quorum is sloppy.
         counting_primaries = {node for node in primaries & view.usable if node not in view.rebuilding}
         assert route.primaries_up == len(counting_primaries)
@@ -161,28 +161,28 @@ def test_partitions_with_the_same_replicas_share_a_route() -> None:
 
 def test_fallbacks_that_rebuild_their_data_are_passed_over() -> None:
     ring = first_ring([Member(node) for node in NODES], ring_size=64)
-    for away, rebuilds in itertools.permutations(NODES[1:], 2):
-        view = View(me=NODES[0], usable=frozenset(NODES) - {away}, rebuilding=frozenset({rebuilds}))
+    for unreachable, rebuilds in itertools.permutations(NODES[1:], 2):
+        view = View(me=NODES[0], usable=frozenset(NODES) - {unreachable}, rebuilding=frozenset({rebuilds}))
         table = RouteTable(ring, view=view, quorums=lambda *_: Quorums(3, 2, 2, 0, 0))
         for partition, route in enumerate(table.routes[: table.ring.size]):
-            able = [node for node in table.ring.preference_list(partition)[3:] if node not in {away, rebuilds}]
+            able = [node for node in table.ring.preference_list(partition)[3:] if node not in {unreachable, rebuilds}]
             hint_holders = [peer for peer, _ in route.fallback_peers] + [view.me] * bool(route.local_owners)
             assert hint_holders == able[: len(hint_holders)]
 
 
 def test_fallbacks_of_nodes_that_have_been_away_for_too_long_are_still_read() -> None:
     ring = first_ring([Member(node) for node in NODES[:5]], ring_size=64)
-    for away in itertools.combinations(NODES[1:5], 2):
-        view = View(me=NODES[0], usable=frozenset(NODES[:5]) - set(away), forgotten=frozenset(away))
+    for unreachable in itertools.combinations(NODES[1:5], 2):
+        view = View(me=NODES[0], usable=frozenset(NODES[:5]) - set(unreachable), forgotten=frozenset(unreachable))
         table = RouteTable(ring, view=view, quorums=lambda *_: Quorums(3, 2, 2, 0, 0))
         for partition, route in enumerate(table.routes[: table.ring.size]):
             preference = table.ring.preference_list(partition)
-            gone = len(route.primary_set & set(away))
+            gone = len(route.primary_set & set(unreachable))
             assert route.write_up == 3 - gone
             assert not route.fallback_peers
             assert not route.local_owners
             readers = [*route.read_peers, *[view.me] * route.local_read]
-            assert set(readers) == (route.primary_set - set(away)) | set(
-                [node for node in preference[3:] if node not in away][:gone]
+            assert set(readers) == (route.primary_set - set(unreachable)) | set(
+                [node for node in preference[3:] if node not in unreachable][:gone]
             )
             assert len(readers) == 3

@@ -326,8 +326,8 @@ def test_a_scanned_key_keeps_the_expiries_of_its_elements_or_is_named(
     source, target = Target(scene), Target(scene, database=1)
     source.fill(name)
     expected = source.value_of(b"k")
-    rights = f"ACL SETUSER reader on >secret ~* +@all {denied} +type +memory +pexpiretime +hlen +scard"
-    assert source.ask(rights.encode().split(), [b"AUTH", b"reader", b"secret"]) == [b"OK", b"OK"]
+    permissions = f"ACL SETUSER reader on >secret ~* +@all {denied} +type +memory +pexpiretime +hlen +scard"
+    assert source.ask(permissions.encode().split(), [b"AUTH", b"reader", b"secret"]) == [b"OK", b"OK"]
     failures = target.restore(KeyReader(source, target.tally, expiry=b"PEXPIRETIME").read_in_pieces(b"k"))
     if is_copied:
         assert (failures, target.value_of(b"k")) == ([], expected)

@@ -103,10 +103,10 @@ def change_between_requests(monkeypatch: pytest.MonkeyPatch, change: Any) -> Non
 
 @pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS)
-@pytest.mark.parametrize("rights", ["+@all", "+@read +@connection +function|list", "+@all -memory"])
-def test_a_nearly_full_source_evicts_nothing(source: Any, target: Any, rights: str) -> None:
+@pytest.mark.parametrize("permissions", ["+@all", "+@read +@connection +function|list", "+@all -memory"])
+def test_a_nearly_full_source_evicts_nothing(source: Any, target: Any, permissions: str) -> None:
     fill_with_large_keys(source)
-    source.execute_command("ACL", "SETUSER", "reader", "on", ">x", "~*", *rights.split())
+    source.execute_command("ACL", "SETUSER", "reader", "on", ">x", "~*", *permissions.split())
     leave_room(source)
     assert respkv("import", f"redis://reader:x@{HOST}:{port_of(source)}", "-p", port_of(target)) == 0
     assert_unharmed(source)

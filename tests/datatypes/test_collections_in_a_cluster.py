@@ -171,7 +171,7 @@ def collections_count(scene: Scene) -> int:
     return sum(
         is_collection(record)
         for _, node in scene.world.nodes()
-        for shard in node.store.shards
+        for shard in node.store.partitions
         for record in shard.values()
     )
 

@@ -186,11 +186,14 @@ def test_a_long_bitmap_of_a_linearizable_database_reaches_the_replica_that_was_c
     for index in range(3):
         scene.ask(index, "SELECT 2")
     fill(scene, "k")
-    for away, offset in ((0, 8), (1, 9), (2, 10)):
-        links = both_ways(away, (away + 1) % 3, (away + 2) % 3)
+    for unreachable, offset in ((0, 8), (1, 9), (2, 10)):
+        links = both_ways(unreachable, (unreachable + 1) % 3, (unreachable + 2) % 3)
         scene.cut(*links, breaks=True)
         scene.run(6.0)
-        assert scene.ask((away + 1) % 3, f"SETBIT k {offset} 0", "BITFIELD k INCRBY u8 0 1") == [1, [away + 1]]
+        assert scene.ask((unreachable + 1) % 3, f"SETBIT k {offset} 0", "BITFIELD k INCRBY u8 0 1") == [
+            1,
+            [unreachable + 1],
+        ]
         scene.mend(*links, breaks=True)
         scene.wait_for_rest()
     assert everywhere(scene, "GETRANGE k 0 2", "BITCOUNT k") == [b"\x03\x1f\xff", 8 * LONG_BYTES - 9]

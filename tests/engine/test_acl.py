@@ -133,7 +133,7 @@ def test_rules_can_be_read_back(rules: list[str]) -> None:
         with contextlib.suppress(ClientError):
             user = user.with_rules([rule.encode()])
     assert read_user(b"alice", user.rules()) == user
-    assert read_user(b"alice", user.rights()).selectors == user.selectors
+    assert read_user(b"alice", user.permissions()).selectors == user.selectors
 
 
 @pytest.mark.parametrize("rules", [[], [b"reset"], [b"~a", b"&a", b">a", b"(~a)"]])

@@ -53,15 +53,15 @@ def test_rules_about_commands_of_other_servers_are_kept_and_cost_nothing() -> No
 def test_rules_about_the_newest_subcommands_are_hidden_from_nodes_of_format_7() -> None:
     user = user_with("on ~a +@all -respkv|moment -respkv|hot")
     assert read_user(user.name, user.rules()) == user
-    assert [rule for rule in user.rights().split() if b"respkv|hot" in rule] == [b"~rule8:-respkv|hot"]
-    assert b"~rule7:-respkv|moment resetkeys ~rule8:+@all" in user.rights()
+    assert [rule for rule in user.permissions().split() if b"respkv|hot" in rule] == [b"~rule8:-respkv|hot"]
+    assert b"~rule7:-respkv|moment resetkeys ~rule8:+@all" in user.permissions()
 
 
 @pytest.mark.parametrize("rule", ["-saddex", "+sttl|key"])
 def test_rules_about_the_expiry_of_members_are_hidden_from_nodes_of_format_8(rule: str) -> None:
     user = user_with(f"on ~a +@write {rule}")
     assert read_user(user.name, user.rules()) == user
-    assert [each for each in user.rights().decode().split() if rule in each] == [f"~rule9:{rule}"]
+    assert [each for each in user.permissions().decode().split() if rule in each] == [f"~rule9:{rule}"]
 
 
 def test_a_typo_that_an_earlier_release_has_stored_locks_nobody_out() -> None:

@@ -31,7 +31,7 @@ def join(scene: Scene) -> None:
     scene.run(0.1)
     assert not scene.node(NEW).cluster.config.settings
     scene.mend(*both_ways(NEW, 0, 1))
-    scene.wait_until(lambda: scene.node(NEW).cluster.is_founded, step_s=0.05)
+    scene.wait_until(lambda: scene.node(NEW).cluster.is_bootstrapped, step_s=0.05)
     scene.wait_for_rest()
 
 
@@ -119,4 +119,4 @@ def test_a_node_takes_no_ring_before_the_users_of_its_cluster() -> None:
     assert cluster.me in ring.places
     cluster.on_ring(scene.node(0).me, 0, ring.encoded)
     scene.run(1)
-    assert not cluster.is_founded
+    assert not cluster.is_bootstrapped

@@ -8,7 +8,7 @@ from respkv.leader import key_names
 from tests.support.harness import World
 from tests.support.slow_scripts import with_slow_scripts
 
-PREFIX = prefix_for(1, is_spread=True)
+PREFIX = prefix_for(1, is_distributed=True)
 DELETE_LISTED = (
     "local n = 0 for _, key in ipairs(redis.call('keys', ARGV[1])) do n = n + redis.call('del', key) end return n"
 )

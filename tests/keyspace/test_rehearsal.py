@@ -96,7 +96,7 @@ def state(node):
 def check_live_bytes(store):
     """The running count must be what the records take."""
     for partition in {store.partition(PREFIX + key) for key in KEYS}:
-        rows = [(key, record) for key, record in store.shards[partition].items() if record and holds_value(record)]
+        rows = [(key, record) for key, record in store.partitions[partition].items() if record and holds_value(record)]
         assert store.key_counts.live_bytes[partition] == sum(entry_bytes(*row) for row in rows)
 
 

@@ -22,7 +22,7 @@ CHANGE = "CONFIG SET cluster-enabled no"
 SCRIPT = "EVAL redis.call('SET','a',1)return(redis.call('INCR','b')) 0"
 
 
-def is_spread(scene: Scene) -> bool:
+def is_distributed(scene: Scene) -> bool:
     """Return what all nodes agree on."""
     (value,) = {scene.ask(process.index, "CONFIG GET cluster-enabled")[0][1] for process, _ in scene.world.nodes()}
     return value == b"yes"
@@ -40,7 +40,7 @@ def test_open_connections_go_on_as_with_one_redis(scenario):
     assert scene.ask(1, SCRIPT) == [1]
     scene.wait_for_rest()
     assert scene.ask(2, "MGET a b", "DEL a b") == [[b"1", b"1"], 2]
-    assert not is_spread(scene)
+    assert not is_distributed(scene)
     assert "only change to `no`" in str(scene.ask(0, "CONFIG SET cluster-enabled yes")[0])
     assert scene.ask(2, "CONFIG SET db0-consistency linearizable", SCRIPT) == [OK, 1]
 
@@ -90,7 +90,7 @@ PHASES = {
     "seal": lambda scene, sent: is_action(sent, Action.SEAL),
     "prepare": lambda scene, sent: sent.rpc == VOTE.name,
     "accept": lambda scene, sent: sent.rpc == VOTE.name and bool(argument_of(sent, VOTE).ring),
-    "confirm": lambda scene, sent: not scene.node(0).cluster.is_spread,
+    "confirm": lambda scene, sent: not scene.node(0).cluster.is_distributed,
 }
 
 
@@ -119,7 +119,7 @@ def test_a_crash_in_any_phase_loses_no_acknowledged_write(phase, victims):
             written.append(f"k{number}")
     assert written[-4:] == ["k8", "k9", "k10", "k11"]
     assert [scene.ask(index, f"EXISTS {' '.join(written)}") for index in range(4)] == [[len(written)]] * 4
-    assert ("CROSSSLOT" in str(scene.ask(1, SCRIPT)[0])) == is_spread(scene)
+    assert ("CROSSSLOT" in str(scene.ask(1, SCRIPT)[0])) == is_distributed(scene)
     assert scene.ask(2, "FLUSHDB", CHANGE, SCRIPT) == [OK, OK, 1]
 
 
@@ -135,7 +135,7 @@ def test_moments_before_and_after_the_change_are_restored_from_a_base_before_it(
     backup = Backups(scene.world).back_up(scene.process(1))
     restored = [archive.restore(moment, began=began) for moment, began in moments]
     assert [list(each.values) for each in (*restored, backup)] == [[(0, b"before")], [], *[[(0, b"after")]] * 2]
-    assert [each.cut.ring.is_spread for each in restored] == [True, False, False]
+    assert [each.cut.ring.is_distributed for each in restored] == [True, False, False]
 
 
 def test_status_names_both_remedies_while_scripts_are_refused():

@@ -195,7 +195,7 @@ def test_a_move_under_load_causes_no_error():
 
     for index in (3, 4, 5):
         scene.process(index).start()
-    scene.wait_until(lambda: scene.node(3).cluster.is_founded, step_s=0.01)
+    scene.wait_until(lambda: scene.node(3).cluster.is_bootstrapped, step_s=0.01)
     scene.run(0.5)
     increment_until(lambda: len(scene.node(3).cluster.ring.voters) == 6)
     old = {scene.process(index).me for index in range(3)}

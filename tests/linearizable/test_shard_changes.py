@@ -148,7 +148,7 @@ def test_founders_that_differ_in_the_number_of_shards_found_nothing():
     world.processes[1].edits = {"db0-shards": "8"}
     world.start()
     world.schedule.run_until(15)
-    assert not any(node.cluster.is_founded for _, node in world.nodes())
+    assert not any(node.cluster.is_bootstrapped for _, node in world.nodes())
     assert all("db0-shards" in node.context.why_outside() for _, node in world.nodes())
 
 

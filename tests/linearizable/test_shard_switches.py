@@ -122,17 +122,17 @@ def test_a_key_that_only_fallbacks_have_prevents_the_switch():
 
 def test_a_hint_brings_no_key_into_the_shards_and_none_back_after_them():
     scene = Scene(nodes=4, directives=SLOPPY)
-    away, *others = [process.index for process in scene.world.primaries(b"k")]
-    assert scene.ask(away, "SET k old") == [OK]
-    scene.process(away).kill()
+    unreachable, *others = [process.index for process in scene.world.primaries(b"k")]
+    assert scene.ask(unreachable, "SET k old") == [OK]
+    scene.process(unreachable).kill()
     scene.run(2.0)
     assert scene.ask(others[0], "SET k hinted", "DEL k") == [OK, 1]
-    scene.process(away).start()
+    scene.process(unreachable).start()
     scene.wait_until(lambda: scene.ask(others[0], switching(4)) == [OK], step_s=0.01)
-    assert scene.ask(away, "GET k", "SET k new", "GET k", "DEL k") == [None, OK, b"new", 1]
+    assert scene.ask(unreachable, "GET k", "SET k new", "GET k", "DEL k") == [None, OK, b"new", 1]
     scene.wait_until(lambda: scene.ask(others[0], switching(0)) == [OK])
     scene.wait_for_rest()
-    assert scene.ask(away, "GET k", "DBSIZE") == [None, 0]
+    assert scene.ask(unreachable, "GET k", "DBSIZE") == [None, 0]
 
 
 def test_deleted_keys_stay_deleted_when_their_former_replicas_get_them_again():

@@ -77,8 +77,11 @@ def test_cuts_have_the_last_write_of_each_shard_whatever_their_number_was():
 def test_a_cut_needs_a_majority_of_each_shard():
     scene = sharded_scene(8, nodes=6)
     cluster, ids = scene.node(0).cluster, [scene.node(index).me for index in replicas(scene, "k0")]
-    for away, coverage in ((1, Coverage.WHOLE), (2, Coverage.NONE)):
-        assert coverage_of(cluster.ring.holders - {*ids[:away]}, ring=cluster.ring, config=cluster.config) == coverage
+    for unreachable, coverage in ((1, Coverage.WHOLE), (2, Coverage.NONE)):
+        assert (
+            coverage_of(cluster.ring.holders - {*ids[:unreachable]}, ring=cluster.ring, config=cluster.config)
+            == coverage
+        )
     lack = why_uncovered(cluster.ring.holders - {*ids}, ring=cluster.ring)
     assert re.fullmatch("shard [0-7] of database 0 lacks a majority of its replicas", lack)
 

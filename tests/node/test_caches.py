@@ -38,7 +38,7 @@ def used_bytes(node, *databases):
 
 
 def leader_of(world, database):
-    return world.leader_of(prefix_for(database, is_spread=True) + b"k")
+    return world.leader_of(prefix_for(database, is_distributed=True) + b"k")
 
 
 def evicted_count(world):
@@ -220,7 +220,7 @@ def test_a_write_during_an_eviction_is_not_lost(delay_s):
     assert writer("SET", "k", "short") == b"OK"
     world.run(1)
     assert writer("GET", "k") == b"short"
-    assert len({node.store.get(stored(prefix_for(1, is_spread=True), b"k")) for node in world.nodes}) == 1
+    assert len({node.store.get(stored(prefix_for(1, is_distributed=True), b"k")) for node in world.nodes}) == 1
 
 
 @pytest.mark.slow_cases

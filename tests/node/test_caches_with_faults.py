@@ -13,7 +13,7 @@ from tests.simulation.scene import Scene, both_ways
 
 VALUE = "v" * 800
 CACHE = {"db1-maxmemory": "30000", "db1-maxmemory-policy": "allkeys-lru", "tombstone-grace": "1"}
-PREFIX = prefix_for(1, is_spread=True)
+PREFIX = prefix_for(1, is_distributed=True)
 
 
 def ask(scene, index, *lines):
@@ -43,13 +43,13 @@ def replicas(scene):
 @pytest.mark.parametrize("fault", ["kill", "cut"])
 def test_an_evicted_key_does_not_return_with_a_replica_that_was_away(fault):
     scene = Scene(nodes=3, directives=CACHE)
-    leader, second, away = replicas(scene)
+    leader, second, unreachable = replicas(scene)
     fill(scene, leader, "old", 25)
     scene.run(1)
     if fault == "kill":
-        scene.process(away).kill()
+        scene.process(unreachable).kill()
     else:
-        scene.cut(*both_ways(away, leader, second), breaks=True)
+        scene.cut(*both_ways(unreachable, leader, second), breaks=True)
     scene.run(5)
     fill(scene, second, "new", 25)
     scene.run(2)
@@ -57,12 +57,15 @@ def test_an_evicted_key_does_not_return_with_a_replica_that_was_away(fault):
     evicted_count = scene.node(leader).statistics.evicted_keys
     assert evicted_count >= 20
     if fault == "kill":
-        scene.process(away).start()
+        scene.process(unreachable).start()
     else:
-        scene.mend(*both_ways(away, leader, second), breaks=True)
+        scene.mend(*both_ways(unreachable, leader, second), breaks=True)
     for _ in range(2):
         scene.wait_for_rest()
-        assert len(present(scene, away, "old", 25)) + len(present(scene, away, "new", 25)) == 50 - evicted_count
+        assert (
+            len(present(scene, unreachable, "old", 25)) + len(present(scene, unreachable, "new", 25))
+            == 50 - evicted_count
+        )
         assert scene.differences() == []
         scene.run(25)
     assert not any(any(scene.node(index).store.key_counts.reapable) for index in range(3))

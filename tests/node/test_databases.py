@@ -87,13 +87,13 @@ def test_the_error_names_the_directive_that_limits_select():
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 4, 5, 7, 20])
-@pytest.mark.parametrize("is_spread", [True, False])
-def test_databases_are_placed_evenly_and_neighbours_have_different_leaders(count, is_spread):
+@pytest.mark.parametrize("is_distributed", [True, False])
+def test_databases_are_placed_evenly_and_neighbours_have_different_leaders(count, is_distributed):
     members = [Member(f"{number:040x}") for number in range(count)]
-    ring = first_ring(members, ring_size=64, format_in_use=formats.DATABASES.format, is_spread=is_spread)
+    ring = first_ring(members, ring_size=64, format_in_use=formats.DATABASES.format, is_distributed=is_distributed)
     assert decode_ring(ring.encoded) == ring
     sets = ring.sets[ring.size :]
-    assert len(sets) == DATABASES - is_spread
+    assert len(sets) == DATABASES - is_distributed
     leaders = [replicas[0] for replicas in sets]
     assert len(set(leaders[:count])) == min(count, len(sets))
     assert max(Counter(leaders).values()) <= len(sets) / count + 1
@@ -123,7 +123,7 @@ def test_databases_move_with_the_ring_and_survive_restarts():
     scene.process(4).start()
     scene.run(5.0)
     scene.wait_for_rest()
-    keys = [prefix_for(database, is_spread=True) for database in range(1, DATABASES)]
+    keys = [prefix_for(database, is_distributed=True) for database in range(1, DATABASES)]
     assert Counter(process.index for key in keys for process in scene.world.primaries(key))[4] >= 8
     for process in scene.world.processes:
         process.kill()
@@ -135,5 +135,5 @@ def test_databases_move_with_the_ring_and_survive_restarts():
 
 def test_wait_counts_the_copies_of_the_last_write_also_after_another_select():
     world = World(3, db1_write_quorum="1", db2_write_quorum="all")
-    client = connect(world, 1, (world.leader_of(prefix_for(1, is_spread=True)) + 1) % 3)
+    client = connect(world, 1, (world.leader_of(prefix_for(1, is_distributed=True)) + 1) % 3)
     assert (client("INCR", "n"), client("SELECT", 2), client("WAIT", 2, 10)) == (1, b"OK", 0)

@@ -142,7 +142,7 @@ def test_the_file_of_a_node_that_joins_changes_nothing() -> None:
     scene.process(2).kill(wiped=True)
     for _ in range(2):
         restart(scene, 2, {"write-quorum": "3", "tombstone-grace": "99"})
-        scene.wait_until(lambda: scene.node(2).cluster.is_founded)
+        scene.wait_until(lambda: scene.node(2).cluster.is_bootstrapped)
         scene.run(2.0)
         assert {node.settings.tombstone_grace for _, node in scene.world.nodes()} == {
             scene.world.settings.tombstone_grace

@@ -22,7 +22,7 @@ def test_values_that_are_only_in_the_tables_expire() -> None:
         client("SET", f"short:{number}", "v" * 10, "PX", 5000)
         client("SET", f"stays:{number}", "v" * 10)
     process.flush_to_tables()
-    assert not any(process.node.store.shards)
+    assert not any(process.node.store.partitions)
     world.run(5.5)
     assert client("DBSIZE") == 600
     assert process.node.statistics.expired_keys == 600

@@ -39,15 +39,15 @@ def test_no_turn_visits_all_records() -> None:
     floor = next_floor(world)
     client("MSET", "kept:1", "v", "kept:2", "v", old[0], "newer")
     flush(node, floor)
-    assert sum(map(len, store.shards)) == 30_002
+    assert sum(map(len, store.partitions)) == 30_002
     # A node learns of a floor in a turn, and begins to sweep in the next one.
     process.turn()
     process.turn()
-    assert 20_000 < sum(map(len, store.shards)) < 30_000
+    assert 20_000 < sum(map(len, store.partitions)) < 30_000
     assert client("MGET", old[0], old[1]) == [b"newer", None]
     world.settle()
     assert store.garbage.is_empty()
-    assert {key for shard in store.shards for key in shard} == {b"kept:1", b"kept:2", old[0]}
+    assert {key for shard in store.partitions for key in shard} == {b"kept:1", b"kept:2", old[0]}
     assert client("DBSIZE") == 3
 
 

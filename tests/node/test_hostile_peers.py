@@ -256,7 +256,7 @@ def test_malformed_records_are_refused_everywhere(record: bytes) -> None:
     assert feed(world, frames.REPAIR, body)
     assert feed(world, frames.FALLBACK_WRITE, owner + body)
     assert feed(world, frames.RECORDS, msgspec.msgpack.encode([b"", record]))
-    assert not any(node.store.shards)
+    assert not any(node.store.partitions)
     assert node.hints.count() == 0
     assert client("SET", KEY, "v") == b"OK"
     assert client("GET", KEY) == b"v"
@@ -267,7 +267,7 @@ def test_collection_without_its_elements_is_no_write(kind: int) -> None:
     world = World(3)
     assert feed(world, kind, msgspec.msgpack.encode([KEY, identity(DELTA)]))
     assert not feed(world, frames.RECORDS, msgspec.msgpack.encode([identity(DELTA)]))
-    assert not any(world.processes[0].node.store.shards)
+    assert not any(world.processes[0].node.store.partitions)
 
 
 @pytest.mark.parametrize("record", [bytes(16) + b"\x01sv", DELTA], ids=["string", "collection"])

@@ -118,7 +118,7 @@ def test_a_node_that_was_told_of_another_cluster_keeps_nothing_of_its_own() -> N
     assert node.joining.next_due() < math.inf
     # Its own users count until it knows those of the cluster, which must not get them.
     assert (node.context.users.is_open, node.cluster.config.users) == (False, {})
-    assert (node.cluster.ring.epoch, node.cluster.ring.members, node.cluster.is_founded) == (
+    assert (node.cluster.ring.epoch, node.cluster.ring.members, node.cluster.is_bootstrapped) == (
         0,
         (Member(ME.node, "z1"),),
         False,
@@ -284,10 +284,10 @@ def test_a_node_that_knows_no_others_founds_a_cluster_unless_some_may_have_joine
         for step in range(40):
             saves = node.turn(start + step / 10, 1, arrivals).saves
             arrivals[:] = [(turns.SAVED, name) for name, _ in saves]
-        return node.cluster.is_founded
+        return node.cluster.is_bootstrapped
 
     assert run(0.0) == (host != "10.0.0.1")
-    if not node.cluster.is_founded:
+    if not node.cluster.is_bootstrapped:
         assert node.joining.problem().endswith("To begin a cluster with it: respkv found")
         node.founding.found_alone()
         assert run(4.0)
@@ -344,7 +344,7 @@ def test_a_fresh_node_belongs_to_a_cluster_only_once_its_ring_is_saved() -> None
     for _ in range(2):
         node.cluster.on_ring(FORMER.node, 0, ring.encoded)
     saves = node.turn(0.0, 1, []).saves
-    assert not node.cluster.is_founded
+    assert not node.cluster.is_bootstrapped
     assert saves.count((RING_FILE, ring.encoded)) == 1
     node.turn(0.1, 101, [(turns.SAVED, name) for name, _ in saves])
     assert node.cluster.ring.encoded == ring.encoded
@@ -364,5 +364,5 @@ def test_a_node_without_a_password_cannot_join_members_that_rely_on_one(members,
     node = world.add(**({"requirepass": own} if own else {})).node
     node.context.conf_lines = ConfLines.of({} if own is None else {"requirepass": own}, {})
     world.run(PATIENCE_S + 1)
-    assert node.cluster.is_founded == joins
+    assert node.cluster.is_bootstrapped == joins
     assert sum("would let anybody in" in text for _, text in world.events) == (0 if joins else 3)

@@ -217,14 +217,14 @@ def test_partition_of_more_than_a_frame_is_rebuilt() -> None:
     world = Links(3, proto_max_bulk_len="1mb")
     hold(world, 80)
     node = world.nodes[1]
-    held = [dict(shard) for shard in node.store.shards]
-    for shard in node.store.shards:
+    held = [dict(shard) for shard in node.store.partitions]
+    for shard in node.store.partitions:
         shard.clear()
     node.rebuild.begin("the test took its data away")
     world.longest = 0
     world.run(20.0)
     assert not node.rebuild.needed
-    assert node.store.shards == held
+    assert node.store.partitions == held
     assert world.longest < 2 * MB
 
 

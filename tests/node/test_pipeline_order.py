@@ -19,7 +19,7 @@ class Lab:
         self.scene = scene = Scene(
             nodes=3, read_s=(read_s, read_s), directives={"request-timeout": "3000", **directives}
         )
-        self.database, self.prefix = database, prefix_for(database, is_spread=True)
+        self.database, self.prefix = database, prefix_for(database, is_distributed=True)
         self.leader, self.near, self.far = (each.index for each in scene.world.primaries(self.prefix + b"{t}"))
 
     def begin(self, index: int, *lines: str) -> Reader:

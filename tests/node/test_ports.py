@@ -49,7 +49,7 @@ def named(client, name):
 def replicas_of(world, database):
     """Return their indexes, the leader first."""
     node = world.nodes[0]
-    partition = node.store.layout.partitions_behind(prefix_for(database, is_spread=True)).start
+    partition = node.store.layout.partitions_behind(prefix_for(database, is_distributed=True)).start
     return [world.processes.index(world.by_node[each]) for each in node.coordinator.table.primaries(partition)]
 
 

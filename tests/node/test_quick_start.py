@@ -14,7 +14,7 @@ from tests.support.tables import DictTables
 RING_SIZE = 8
 LAYOUT = Layout(RING_SIZE)
 KEYS = [b"key:%d" % number for number in range(2000)]
-TOGETHER = [prefix_for(1, is_spread=True) + key for key in KEYS[:300]]
+TOGETHER = [prefix_for(1, is_distributed=True) + key for key in KEYS[:300]]
 
 
 def record(stamp):
@@ -29,9 +29,9 @@ def start(keys=KEYS, log=(), *, newest=50, rows_max=100, maxmemory=0):
     return restored, tables
 
 
-def finish_survey(store, tables, *, maxmemory=0):
+def finish_startup_scan(store, tables, *, maxmemory=0):
     for partition, cursor in list(store.residency.unread.items()):
-        store_loading.survey(
+        store_loading.startup_scan(
             store, partition, *tables.scan(partition, first_hash=cursor, rows_max=9999), memory_bytes_max=maxmemory
         )
 
@@ -52,7 +52,7 @@ def test_the_survey_ends_where_a_start_that_reads_everything_does(maxmemory):
     restored, tables = start(log=log, maxmemory=maxmemory)
     store = restored.store
     assert [store.get(key) for key in KEYS[:3]] == [record(40), record(60), ABSENT]
-    finish_survey(store, tables, maxmemory=maxmemory)
+    finish_startup_scan(store, tables, maxmemory=maxmemory)
     for each in (store, whole):
         assert each.update_trees(100)
         assert (each.keys_count(), each.residency.resident, each.trees.spoilt) == (len(KEYS) - 6, not maxmemory, set())

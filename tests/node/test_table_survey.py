@@ -13,7 +13,12 @@ from tests.simulation.scene import Scene
 
 KEYS = [f"k{number}" for number in range(120)]
 VALUE = "v" * 200
-SLOW_SURVEY: dict[str, Any] = {"rows_before_serving": 0, "survey_rows": 1, "survey_read_s": 0.2, "memtable_bytes": 1}
+SLOW_STARTUP_SCAN: dict[str, Any] = {
+    "rows_before_serving": 0,
+    "startup_scan_rows": 1,
+    "startup_scan_read_s": 0.2,
+    "memtable_bytes": 1,
+}
 LOADING = "LOADING"
 
 
@@ -30,7 +35,7 @@ def restart(scene: Scene, *indexes: int) -> None:
 
 def with_keys_behind_tombstones(*, database: int = 0, nodes: int = 1) -> Scene:
     """Return a scene in which the first rows of all partitions are tombstones, so that a start counts no key."""
-    scene = Scene(nodes=nodes, directives={"maxmemory": "4000", "tombstone-grace": "10000"}, **SLOW_SURVEY)
+    scene = Scene(nodes=nodes, directives={"maxmemory": "4000", "tombstone-grace": "10000"}, **SLOW_STARTUP_SCAN)
     scene.ask(0, f"SELECT {database}", *(f"SET {key} {VALUE}" for key in KEYS))
     scene.wait_until(lambda: not scene.process(0).disk.log, step_s=0.1)
     disk = scene.process(0).disk
@@ -60,7 +65,7 @@ def test_a_count_fails_until_the_survey_has_ended(command: str, nodes: int) -> N
 
 @pytest.mark.slow
 def test_a_count_asks_the_replicas_that_do_not_survey() -> None:
-    scene = Scene(directives={"maxmemory": "4000"}, **SLOW_SURVEY)
+    scene = Scene(directives={"maxmemory": "4000"}, **SLOW_STARTUP_SCAN)
     scene.ask(0, *(f"SET {key} {VALUE}" for key in KEYS))
     restart(scene, 0)
     for index in range(3):
@@ -102,7 +107,7 @@ def test_what_needs_an_empty_database_is_refused_during_the_survey(command: str,
 
 @pytest.mark.slow
 def test_keys_that_pass_through_memory_during_the_survey_are_counted_once() -> None:
-    scene = Scene(nodes=1, directives={"maxmemory": "4000"}, **SLOW_SURVEY)
+    scene = Scene(nodes=1, directives={"maxmemory": "4000"}, **SLOW_STARTUP_SCAN)
     scene.ask(0, *(f"SET {key} {VALUE}" for key in KEYS))
     restart(scene, 0)
     for key in KEYS:
@@ -116,7 +121,7 @@ def test_keys_that_pass_through_memory_during_the_survey_are_counted_once() -> N
 
 @pytest.mark.slow
 def test_a_write_replaces_an_unread_row_after_a_power_cut_and_with_a_slow_clock() -> None:
-    scene = Scene(nodes=1, directives={"maxmemory": "4000"}, **SLOW_SURVEY)
+    scene = Scene(nodes=1, directives={"maxmemory": "4000"}, **SLOW_STARTUP_SCAN)
     process = scene.process(0)
     scene.ask(0, *(f"SET {key} {VALUE}" for key in KEYS))
     scene.wait_until(lambda: not process.disk.log, step_s=0.1)

@@ -191,7 +191,7 @@ def test_replies_say_which_nodes_are_missing() -> None:
     assert counts_in(report) == {"key": (1, 0)}
     sizes = large(scene)
     assert (sizes.is_partial, len(sizes.gaps), len(sizes.by_bytes)) == (False, 2, 1)
-    scene.node(0).store.residency.begin_survey([0])
+    scene.node(0).store.residency.begin_startup_scan([0])
     sizes = large(scene)
     assert sizes.is_partial
     assert "still counting its keys" in sizes.gaps[-1].reason

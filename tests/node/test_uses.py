@@ -31,7 +31,7 @@ KEYS = ("k", "hash", "set", "stream")
 def connect(database):
     """Return a client of a node that does not lead `k`. Each use raises the counter of a key by one."""
     world = with_slow_scripts(3, maxmemory_policy="allkeys-lfu", lfu_log_factor="0")
-    client = world.connect((world.leader_of(stored(prefix_for(database, is_spread=True), b"k")) + 1) % 3)
+    client = world.connect((world.leader_of(stored(prefix_for(database, is_distributed=True), b"k")) + 1) % 3)
     client.ask(f"SELECT {database}", "SET k 1", "HSET hash f 1", "SADD set a", "XADD stream 1 f 1", "RPUSH names k")
     world.run(3)
     assert [client("OBJECT", "FREQ", key) for key in KEYS] == [AT_FIRST] * len(KEYS)

@@ -31,7 +31,7 @@ def test_databases_stay_even_while_nodes_join_and_leave(zones):
         rng = random.Random(seed)
         members = [Member(f"{number:040x}", f"z{rng.randrange(zones)}") for number in range(20)]
         founders = members[: rng.randint(3, 9)]
-        ring = first_ring(founders, ring_size=16, format_in_use=formats.DATABASES.format, is_spread=bool(seed % 2))
+        ring = first_ring(founders, ring_size=16, format_in_use=formats.DATABASES.format, is_distributed=bool(seed % 2))
         for _ in range(8):
             nodes = {place: Candidate(each.zone, 1) for place, each in enumerate(ring.members) if each.weight}
             sets = ring.sets[ring.size :]

@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from tests.support.archives import kill_and_wait_for_shippers, wait_archived
+from tests.support.archives import kill_and_wait_for_uploaders, wait_archived
 from tests.support.command_line import respkv
 from tools.cluster.harness import running_cluster, wait_until
 
@@ -30,7 +30,7 @@ def assert_has(node, value):
 
 def copy_directories(production, trial):
     """Copy a directory for each node of the trial, and start production again."""
-    kill_and_wait_for_shippers(*production)
+    kill_and_wait_for_uploaders(*production)
     for original, node in zip(production, trial, strict=False):
         shutil.copytree(original.folder, node.folder)
     production.start()

@@ -16,7 +16,7 @@ import pytest
 from respkv.backup.archive_words import show_time
 from respkv.copying.redis_target import Writer
 from respkv.storage.disk.files import free_disk_bytes
-from tests.support.archives import now_ms, shipper_of, wait_archived
+from tests.support.archives import now_ms, uploader_of, wait_archived
 from tests.support.command_line import respkv
 from tools.cluster.harness import NodeProcess, running_cluster, wait_until
 
@@ -141,7 +141,7 @@ def test_a_flush_that_deletes_key_by_key_is_listed_with_a_time_before_its_first_
 
 
 def test_the_archive_outlives_kills_and_a_folder_that_is_away_and_never_fills_the_disk(tmp_path, capsys):
-    url, away = tmp_path / "archive", tmp_path / "away"
+    url, unreachable = tmp_path / "archive", tmp_path / "away"
     directives = ["--archive-url", str(url), "--memtable-size", "1mb"]
 
     def write(name):
@@ -161,9 +161,9 @@ def test_the_archive_outlives_kills_and_a_folder_that_is_away_and_never_fills_th
     ):
         node = cluster[0]
         wait_archived(cluster)
-        os.kill(shipper_of(node), signal.SIGKILL)
+        os.kill(uploader_of(node), signal.SIGKILL)
         write("a")
-        url.rename(away)
+        url.rename(unreachable)
         write("b")
         wait_until("the problem shows", lambda: "is no folder" in node.info("respkv")["respkv_archive_problem"])
         respkv("status", "-p", node.port)
@@ -173,12 +173,12 @@ def test_the_archive_outlives_kills_and_a_folder_that_is_away_and_never_fills_th
         node.kill()
         cluster.start()
         assert not url.exists()
-        away.rename(url)
+        unreachable.rename(url)
         wait_archived(cluster)
         assert names_at(during) == [b"a", b"b"]
         assert len(list(url.glob("*/*/*"))) == 1
 
-        url.rename(away)
+        url.rename(unreachable)
         write("d")
         lost = now_ms()
         write("d")
@@ -186,7 +186,7 @@ def test_the_archive_outlives_kills_and_a_folder_that_is_away_and_never_fills_th
         assert node.ask("CONFIG", "SET", "min-free-disk", 2 * free_disk_bytes(tmp_path)) == b"OK"
         wait_until("they are given up", lambda: "was given up" in node.log() and not held())
         assert node.ask("CONFIG", "SET", "min-free-disk", "1mb") == b"OK"
-        shutil.copytree(away, url, dirs_exist_ok=True)
+        shutil.copytree(unreachable, url, dirs_exist_ok=True)
         wait_until("a new chain has a base", lambda: len({path.parent for path in url.glob("*/*/*/base/*")}) == 2)
         wait_archived(cluster)
         wait_archived(cluster, again := now_ms())

@@ -7,7 +7,7 @@ import shutil
 
 import pytest
 
-from tests.support.archives import kill_and_wait_for_shippers, wait_archived
+from tests.support.archives import kill_and_wait_for_uploaders, wait_archived
 from tests.support.command_line import respkv
 from tools.cluster.harness import running_cluster, wait_until
 
@@ -25,7 +25,7 @@ def test_a_node_that_has_lost_its_tables_begins_a_new_chain(tmp_path):
         assert node.ask("SET", "lost", os.urandom(2 << 20)) == b"OK"
         wait_until("only the tables have it", lambda: not any(path.exists() for path in segments))
         wait_archived(cluster)
-        kill_and_wait_for_shippers(node)
+        kill_and_wait_for_uploaders(node)
         shutil.rmtree(node.folder / "tables")
         node.start("--accept-data-loss", "yes")
         wait_until("it serves", lambda: node.ask("SET", "kept", 1) == b"OK")

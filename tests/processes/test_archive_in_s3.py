@@ -17,7 +17,7 @@ import pytest
 import redis
 
 from respkv.backup.archive_words import show_time
-from tests.support.archives import kill_and_wait_for_shippers, now_ms, shipper_of, wait_archived
+from tests.support.archives import kill_and_wait_for_uploaders, now_ms, uploader_of, wait_archived
 from tests.support.command_line import respkv
 from tools.cluster.harness import running_cluster, wait_until
 from tools.cluster.s3 import BUCKET, KEY_ID, SECRET, running_s3
@@ -138,9 +138,9 @@ def disaster(tmp_path_factory):
         with shop.running():
             wait_archived(cluster, reached_ms := now_ms() + 500)
             for node in cluster:
-                os.kill(shipper_of(node), signal.SIGKILL)
+                os.kill(uploader_of(node), signal.SIGKILL)
         lost_ms = now_ms()
-        kill_and_wait_for_shippers(*cluster)
+        kill_and_wait_for_uploaders(*cluster)
         for node in cluster:
             shutil.rmtree(node.folder)
         yield SimpleNamespace(

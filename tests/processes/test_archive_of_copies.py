@@ -9,7 +9,7 @@ import pytest
 
 from respkv.storage.small_files import IDENTITY_NAME, INODE_NAME
 from tests.backup.archive.fake_s3 import URL, running_fake_s3
-from tests.support.archives import kill_and_wait_for_shippers, wait_archived
+from tests.support.archives import kill_and_wait_for_uploaders, wait_archived
 from tests.support.command_line import respkv
 from tools.cluster.harness import running_cluster, wait_until
 
@@ -48,7 +48,7 @@ def test_a_trial_writes_nothing_until_production_is_gone_and_the_operator_says_s
         running_cluster(tmp_path / "trial", count=count, directives=directives + secret, start=False) as trial,
     ):
         wait_archived(production)
-        kill_and_wait_for_shippers(*production)
+        kill_and_wait_for_uploaders(*production)
         for original, node in zip(production, trial, strict=True):
             copy_directory(original.folder, node.folder, is_snapshot=is_snapshot)
         production.start()
@@ -62,7 +62,7 @@ def test_a_trial_writes_nothing_until_production_is_gone_and_the_operator_says_s
         wait_archived(production)
         assert restored_value(url, production[0]) == b"production"
 
-        kill_and_wait_for_shippers(*production)
+        kill_and_wait_for_uploaders(*production)
         wait_for_problem(trial, "RESPKV CLAIM-ARCHIVE")
         before = objects_in(url)
         assert set(url.glob("*/*/*")) == chains
@@ -81,12 +81,12 @@ def test_a_restored_node_in_its_living_cluster_begins_a_new_chain_by_itself(tmp_
     with running_cluster(tmp_path, count=3, directives=["--archive-url", str(url)]) as cluster:
         node = cluster[2]
         wait_archived(cluster)
-        kill_and_wait_for_shippers(node)
+        kill_and_wait_for_uploaders(node)
         copy_directory(node.folder, tmp_path / "snapshot", is_snapshot=True)
         cluster.start()
         assert cluster[0].ask("SET", "key", "later") == b"OK"
         wait_archived(cluster)
-        kill_and_wait_for_shippers(node)
+        kill_and_wait_for_uploaders(node)
         shutil.rmtree(node.folder)
         (tmp_path / "snapshot").rename(node.folder)
         cluster.start()
@@ -116,7 +116,7 @@ def test_a_node_outlasts_a_proxy_that_answers_404_and_a_bucket_that_is_full(tmp_
         s3.quota_bytes = s3.size_bytes()
         assert node.ask("SET", "key", os.urandom(100_000)) == b"OK"
         wait_until("the bucket is full", lambda: "QuotaExceeded" in node.log())
-        kill_and_wait_for_shippers(node)
+        kill_and_wait_for_uploaders(node)
         node.start("--archive-retention", "10")
         wait_archived(cluster)
         assert "the storage has been full for longer than archive-retention" in node.log()

@@ -35,7 +35,7 @@ def test_settings_survive_restarts_and_reach_nodes_that_were_down(tmp_path: Path
     conf = tmp_path / "respkv.conf"
     conf.write_text("# a comment\nloglevel notice\ntimeout 0\n")
     with running_cluster(tmp_path / "cluster", count=3, start=False) as cluster:
-        node, _, away = cluster.nodes
+        node, _, unreachable = cluster.nodes
         node.arguments.insert(0, str(conf))
         cluster.start()
         assert node.ask("CONFIG", "SET", "timeout", "77") == b"OK"
@@ -43,13 +43,13 @@ def test_settings_survive_restarts_and_reach_nodes_that_were_down(tmp_path: Path
         wait_until(
             "the file is rewritten", lambda: conf.read_text().startswith("# a comment\nloglevel notice\ntimeout 77\n")
         )
-        assert str(away.ask("CONFIG", "REWRITE")) == "ERR The server is running without a config file"
-        away.kill()
-        cluster.wait_seen_down(away)
+        assert str(unreachable.ask("CONFIG", "REWRITE")) == "ERR The server is running without a config file"
+        unreachable.kill()
+        cluster.wait_seen_down(unreachable)
         assert node.ask("CONFIG", "SET", "read-quorum", "one", "write-quorum", "all", "request-timeout", "750") == b"OK"
-        away.start()
+        unreachable.start()
         wait_until(
-            "it learns the settings", lambda: values_of(away, "read-quorum", "request-timeout") == ["one", "750"]
+            "it learns the settings", lambda: values_of(unreachable, "read-quorum", "request-timeout") == ["one", "750"]
         )
         cluster.kill_all()
         for each in cluster.nodes:

@@ -207,8 +207,8 @@ def test_the_page_shows_regions_and_their_lag_and_cuts_and_heals_their_link(tmp_
         assert request(place, "/link", ["mars"], X_Console_Token=token) == (409, "there is no such region")
         assert ask(us, "SET", "k", "v") == b"OK"
         expect(page.locator("#headline")).to_contain_text("eu and us cannot reach each other")
-        away = f'respkv_region_nodes_up{{node="{HOST}:{eu}",to_region="us"}} 0.0'
-        wait_until("eu misses us", lambda: away in request(place, "/metrics")[1])
+        unreachable = f'respkv_region_nodes_up{{node="{HOST}:{eu}",to_region="us"}} 0.0'
+        wait_until("eu misses us", lambda: unreachable in request(place, "/metrics")[1])
         expect(page.locator("#notes")).to_contain_text("check the network")
         expect(page.locator("#verdict")).not_to_contain_text("recover")
         expect(page.locator("#regions tr.down")).to_contain_text(re.compile(r"cut off.*\d s"))

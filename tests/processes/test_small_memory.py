@@ -99,12 +99,12 @@ def test_commands_that_read_first_find_keys_that_are_not_in_memory(cluster: Clus
 def test_late_hints_do_not_replace_newer_values_on_disk(cluster: Cluster) -> None:
     # A node misses a change, and gets a later one before the hint with the earlier one.
     indices = random.Random(4).sample(range(KEYS_COUNT), 3000)
-    away = cluster[2]
-    away.kill()
-    cluster.wait_seen_down(away)
+    unreachable = cluster[2]
+    unreachable.kill()
+    cluster.wait_seen_down(unreachable)
     with cluster[0].connect() as wire:
         assert set(wire.ask_all([("SET", key(index), "while away") for index in indices])) == {b"OK"}
-    away.start()
+    unreachable.start()
     with cluster[1].connect() as wire:
         assert set(wire.ask_all([("SET", key(index), "later") for index in indices[::2]])) == {b"OK"}
     cluster.wait_ready()

@@ -329,9 +329,9 @@ async def test_purge_deletes_old_records_in_the_background(tmp_path: Path) -> No
                 (number % 9, b"%d" % number, number.to_bytes(8, "big")) for number in range(start, start + 500)
             ]
             assert run.tables.write(batch)
-        run.obey(purge_below={range(1 << 14): (1_000).to_bytes(8, "big")})
+        run.obey(delete_below={range(1 << 14): (1_000).to_bytes(8, "big")})
         await trio.lowlevel.checkpoint()
-        run.obey(purge_below={range(1 << 14): (4_000).to_bytes(8, "big")})
+        run.obey(delete_below={range(1 << 14): (4_000).to_bytes(8, "big")})
         with trio.fail_after(PATIENCE_S):
             while len(list(run.tables.rows())) > 1_000:
                 await trio.lowlevel.checkpoint()
@@ -348,7 +348,7 @@ async def test_purge_frees_disk_space(tmp_path: Path) -> None:
         )
         await run.inbox.wait_for(WRITTEN_OUT)
         assert run.tables.size_bytes() > 300_000
-        run.obey(purge_below={range(1 << 14): (90).to_bytes(8, "big")})
+        run.obey(delete_below={range(1 << 14): (90).to_bytes(8, "big")})
         with trio.fail_after(PATIENCE_S):
             while run.tables.size_bytes() > 50_000:  # noqa: ASYNC110 - no event tells
                 await trio.sleep(0.05)
@@ -572,7 +572,7 @@ async def test_a_purge_makes_no_row_of_a_freeze_durable_before_its_log_record(tm
         with trio.fail_after(PATIENCE_S):
             while not has_row_in_buffer(run):
                 await trio.lowlevel.checkpoint()
-            run.obey(purge_below={range(2, 3): (1).to_bytes(8, "big")})
+            run.obey(delete_below={range(2, 3): (1).to_bytes(8, "big")})
             while any(run.tables.rows()):
                 purged_count = rows_count - len([*run.tables.rows()])
                 is_buffered = run.tables._number("num-deletes-active-mem-table") > purged_count

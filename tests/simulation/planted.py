@@ -45,7 +45,7 @@ from tests.linearizable import test_shard_switches as shard_switches
 from tests.node import test_caches_with_faults as test_caches
 from tests.node import test_joining, test_rings, test_shortcuts, test_sweeps, test_unloaded_keys
 from tests.node import test_pipeline_order as pipelined
-from tests.node import test_table_survey as survey
+from tests.node import test_table_survey as startup_scan
 from tests.regions import test_far_comparisons, test_far_reaping, test_old_hints, test_regions, test_relay
 from tests.regions import test_regional_expiry as far_expiry
 from tests.regions import test_regional_streams as far_streams
@@ -455,15 +455,17 @@ SCENES: dict[str, Callable[[], None]] = {
     "BUSY is ignored": partial(test_failover.test_healthy_nodes_serve_during_a_fault, "long-turn"),
     "verdicts beside an earlier release": test_failover.test_no_verdict_counts_beside_an_earlier_release,
     # The survey of the tables.
-    "unread partition counted as empty": partial(survey.test_a_count_fails_until_the_survey_has_ended, "DBSIZE", 1),
-    "unread partition has no size": survey.test_info_and_gossip_show_the_keys_of_unread_partitions,
-    "unread node taken for empty": partial(
-        survey.test_what_needs_an_empty_database_is_refused_during_the_survey, "CLUSTER RESET", "holds data"
+    "unread partition counted as empty": partial(
+        startup_scan.test_a_count_fails_until_the_survey_has_ended, "DBSIZE", 1
     ),
-    "loaded key not counted": survey.test_keys_that_pass_through_memory_during_the_survey_are_counted_once,
-    "loaded key counted twice": survey.test_keys_that_pass_through_memory_during_the_survey_are_counted_once,
-    "unloaded key counted twice": survey.test_keys_that_pass_through_memory_during_the_survey_are_counted_once,
-    "newest stamp not read": survey.test_a_write_replaces_an_unread_row_after_a_power_cut_and_with_a_slow_clock,
+    "unread partition has no size": startup_scan.test_info_and_gossip_show_the_keys_of_unread_partitions,
+    "unread node taken for empty": partial(
+        startup_scan.test_what_needs_an_empty_database_is_refused_during_the_survey, "CLUSTER RESET", "holds data"
+    ),
+    "loaded key not counted": startup_scan.test_keys_that_pass_through_memory_during_the_survey_are_counted_once,
+    "loaded key counted twice": startup_scan.test_keys_that_pass_through_memory_during_the_survey_are_counted_once,
+    "unloaded key counted twice": startup_scan.test_keys_that_pass_through_memory_during_the_survey_are_counted_once,
+    "newest stamp not read": startup_scan.test_a_write_replaces_an_unread_row_after_a_power_cut_and_with_a_slow_clock,
     # Large collections that leave memory.
     "start merges the log before the root": paged.test_a_start_reads_only_the_sections_that_the_log_changes,
     "undone change is not stored": paged.test_sections_that_an_undone_command_has_copied_can_leave_memory,
@@ -634,8 +636,10 @@ def fails_its_scene(name: str) -> bool:
 
 def is_found_by_the_stock(name: str) -> bool:
     """Search through small seeds with slow surveys and crashes for one that fails only with the bug."""
-    crashing = (scenario for scenario in map(draw_mixed, range(1000)) if scenario.aims_crashes and scenario.survey_rows)
-    small = (each.without_backups() for each in crashing if each.nodes == 1 and each.survey_read_s > 0.01)
+    crashing = (
+        scenario for scenario in map(draw_mixed, range(1000)) if scenario.aims_crashes and scenario.startup_scan_rows
+    )
+    small = (each.without_backups() for each in crashing if each.nodes == 1 and each.startup_scan_read_s > 0.01)
     return any(not play_planted(scenario, BUGS[name]).passed and play(scenario).passed for scenario in small)
 
 

@@ -29,7 +29,9 @@ class Scene:
         self.world.start()
         if regions:
             # Over a slow link this takes seconds, in which the world looks at rest.
-            self.wait_until(lambda: (found := self.world.nodes()) and all(node.cluster.is_founded for _, node in found))
+            self.wait_until(
+                lambda: (found := self.world.nodes()) and all(node.cluster.is_bootstrapped for _, node in found)
+            )
         self.wait_for_rest()
         self.run(2.5)
         self._readers: dict[tuple[int, int], Reader] = {}

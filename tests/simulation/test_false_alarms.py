@@ -10,7 +10,7 @@ import pytest
 from respkv.databases import SPREAD, stored
 from respkv.simulation import promises, verdict
 from respkv.simulation.backups import Backups
-from respkv.simulation.copies import check_surveys, comparable
+from respkv.simulation.copies import check_startup_scans, comparable
 from respkv.simulation.edits import Edits, _Change
 from respkv.simulation.elements import check_elements
 from respkv.simulation.faults import Faults
@@ -95,7 +95,7 @@ def test_scan_may_return_a_key_that_has_expired_only_by_the_fastest_clock() -> N
     scene = Scene(nodes=3)
     assert scene.ask(0, "SET k v EX 60") == [b"OK"]
     scene.skew(2, HALF_HOUR_MS)
-    assert list(check_surveys(scene.world)) == []
+    assert list(check_startup_scans(scene.world)) == []
 
 
 def test_a_copy_with_an_expired_value_equals_one_that_has_dropped_it() -> None:

@@ -271,9 +271,9 @@ def test_what_one_quorum_has_read_is_read_by_every_other_one() -> None:
     assert str(scene.ask(0, "SET k v")[0]).startswith("TIMEOUT")
     scene.run(5.0)
     scene.mend((0, 1), (0, 2), breaks=True)
-    for away, reader in ((2, 1), (0, 2)):
+    for unreachable, reader in ((2, 1), (0, 2)):
         scene.wait_for_rest()
-        scene.process(away).kill()
+        scene.process(unreachable).kill()
         scene.run(2.0)
         assert scene.ask(reader, "GET k") == [b"v"]
-        scene.process(away).start()
+        scene.process(unreachable).start()

@@ -147,7 +147,7 @@ def test_only_dead_keys_are_unloaded_as_such_and_only_while_that_is_allowed() ->
 def test_the_store_and_its_residency_see_the_same_records_after_a_flush() -> None:
     store, partition = filled()
     store_unloading.unload_keys(store, partition, [A], keep=())
-    store_loading.begin_survey(store, [partition])
+    store_loading.begin_startup_scan(store, [partition])
     assert store_flushing.raise_flush_stamps(store, {0: records.pack_stamp(8)}, highest=records.pack_stamp(7)).is_empty
     assert state(store.residency) == {"bounded", "resident", "has_all_values"}
     write(store, D, stamp=9)
@@ -177,7 +177,7 @@ def test_long_keys_that_do_not_exist_are_remembered_up_to_a_total_length() -> No
         key = (b"%d" % number).ljust(key_bytes)
         store_loading.loaded(store, store.partition(key), key, None)
     store_unloading.drop_absent(store, keep=())
-    assert (sum(map(len, store.shards)), store.residency.surplus_absent_count()) == (10, 0)
+    assert (sum(map(len, store.partitions)), store.residency.surplus_absent_count()) == (10, 0)
 
 
 def test_partitions_that_fill_memory_one_after_another_give_their_tables_back() -> None:
@@ -193,4 +193,4 @@ def test_partitions_that_fill_memory_one_after_another_give_their_tables_back() 
             )
         assert store_unloading.unload_keys(store, store.partition(keys[0]), keys[3:], keep=()) == 997
         assert [key for key in store.records(store.partition(keys[0])) if key in keys] == keys[:3]
-    assert sum(map(sys.getsizeof, [*store.shards, *store.key_counts.volatile])) < 100_000
+    assert sum(map(sys.getsizeof, [*store.partitions, *store.key_counts.volatile])) < 100_000

@@ -87,14 +87,14 @@ def change_and_undo(scene: Scene) -> None:
 
 def miss(scene: Scene, *commands: str) -> tuple[int, int]:
     """Fill the set k, and let a replica miss some commands. Returns the leader and that replica."""
-    leader, _, away = scene.replicas("k", "")
+    leader, _, unreachable = scene.replicas("k", "")
     scene.ask(leader, *[f"SADD k e{number}" for number in range(40)])
     scene.run(0.5)
-    others = both_ways(away, *{0, 1, 2} - {away})
+    others = both_ways(unreachable, *{0, 1, 2} - {unreachable})
     scene.cut(*others, breaks=True)
     scene.ask(leader, *commands)
     scene.mend(*others, breaks=True)
-    return leader, away
+    return leader, unreachable
 
 
 def test_a_start_reads_only_the_sections_that_the_log_changes() -> None:
@@ -229,33 +229,33 @@ def test_a_write_during_a_purge_does_not_orphan_the_rows_of_a_flushed_collection
 @pytest.mark.slow
 def test_a_sync_that_breaks_off_leaves_no_removed_element_behind() -> None:
     with paged(nodes=3, directives=REPAIRED, held_bytes=0, entries_per_delta=1) as scene:
-        leader, away = miss(scene, f"SREM k {words(30)}", "SADD k new")
+        leader, unreachable = miss(scene, f"SREM k {words(30)}", "SADD k new")
         newest = held_record(scene.process(leader), b"k")
 
         def check_identity(_: object) -> None:
             """Copies with equal identities are never compared again."""
-            held = held_record(scene.process(away), b"k")
+            held = held_record(scene.process(unreachable), b"k")
             assert identity(held) != identity(newest) or len(held) == len(newest)
 
-        scene.process(away).on_turn = check_identity
+        scene.process(unreachable).on_turn = check_identity
         scene.wait_until(lambda: not scene.differences())
         assert sum(process.disk.scratch_count for process in scene.world.processes) > 0
-        assert scene.ask(away, "SCARD k") == [11]
+        assert scene.ask(unreachable, "SCARD k") == [11]
 
 
 @pytest.mark.slow
 def test_a_copy_that_has_only_got_the_removals_does_not_hide_its_key() -> None:
     """The key was never empty. With R=1, KEYS and SCAN believe each state that this copy passes through."""
     with paged(nodes=3, directives=REPAIRED, held_bytes=0, entries_per_delta=1) as scene:
-        leader, away = miss(scene, f"SADD k {words(10, first=40)}", f"SREM k {words(40)}")
+        leader, unreachable = miss(scene, f"SADD k {words(10, first=40)}", f"SREM k {words(40)}")
         newest = held_record(scene.process(leader), b"k")
         states: set[bytes] = set()
-        scene.process(away).on_turn = lambda _: states.add(held_record(scene.process(away), b"k"))
+        scene.process(unreachable).on_turn = lambda _: states.add(held_record(scene.process(unreachable), b"k"))
         scene.wait_until(lambda: not scene.differences())
         assert min(open_record(held).count() for held in states) == 1
         # With R=2, listings believe the copy with the latest stamp.
         assert max(held for held in states if b"e49" not in held) < newest
-        assert scene.ask(away, "SCARD k") == [10]
+        assert scene.ask(unreachable, "SCARD k") == [10]
 
 
 @pytest.mark.slow

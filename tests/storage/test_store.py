@@ -136,9 +136,9 @@ class StoreAgainstModel(RuleBasedStateMachine):
     @precondition(lambda self: self.store.residency.bounded)
     @rule(limit=st.integers(0, 1500), keep=st.sets(NAMES, max_size=2), partitions=st.integers(1, 16))
     def unload(self, limit: int, keep: set[bytes], partitions: int) -> None:
-        there = {key for key in keep if key in self.store.shards[self.store.partition(key)]}
+        there = {key for key in keep if key in self.store.partitions[self.store.partition(key)]}
         store_unloading.unload(self.store, limit, keep=dict.fromkeys(keep, 1), partitions_max=partitions)
-        assert all(key in self.store.shards[self.store.partition(key)] for key in there)
+        assert all(key in self.store.partitions[self.store.partition(key)] for key in there)
 
     @rule(keep=st.sets(NAMES, max_size=2))
     def drop_absent(self, keep: set[bytes]) -> None:
@@ -172,12 +172,12 @@ class StoreAgainstModel(RuleBasedStateMachine):
 
     @precondition(lambda self: self.store.residency.unread)
     @rule(choice=st.integers(0, 99), rows_max=st.integers(1, 2), limit=st.sampled_from([0, 1, 1500]))
-    def survey(self, choice: int, rows_max: int, limit: int) -> None:
+    def startup_scan(self, choice: int, rows_max: int, limit: int) -> None:
         unread = self.store.residency.unread
         partition = list(unread)[choice % len(unread)]
         tables = DictTables((self.store.partition(key), key, record) for key, record in self.tables.items())
         rows, next_hash = tables.scan(partition, first_hash=unread[partition], rows_max=rows_max)
-        store_loading.survey(self.store, partition, rows, next_hash, memory_bytes_max=limit)
+        store_loading.startup_scan(self.store, partition, rows, next_hash, memory_bytes_max=limit)
 
     @precondition(lambda self: self.batches is None)
     @rule()
@@ -185,11 +185,11 @@ class StoreAgainstModel(RuleBasedStateMachine):
         self.freeze()
         self.flush()
         self.store = Store(ring_size=RING_SIZE, flush_stamps={0: self.store.flush_stamps[0]})
-        store_loading.begin_survey(self.store, sorted({self.store.partition(key) for key in self.tables}))
+        store_loading.begin_startup_scan(self.store, sorted({self.store.partition(key) for key in self.tables}))
         self.store.residency.note_newest_row(pack_stamp(self.stamp))
 
     @rule()
-    def purge(self) -> None:
+    def delete_flushed(self) -> None:
         """Delete flushed rows from the tables, some time later."""
         self.tables = {key: record for key, record in self.tables.items() if record >= self.store.flush_stamps[0]}
         self.store.garbage.free_some()
@@ -197,14 +197,16 @@ class StoreAgainstModel(RuleBasedStateMachine):
     def stored(self, key: bytes) -> bytes:
         """The record of a key in memory or in the tables."""
         in_tables = ABSENT if self.store.residency.resident else self.tables.get(key, ABSENT)
-        record = self.store.shards[self.store.partition(key)].get(key, in_tables)
+        record = self.store.partitions[self.store.partition(key)].get(key, in_tables)
         return record if record >= self.store.flush_stamps[0] else ABSENT
 
     def check_counts(self, partition: int) -> None:
         """Counts and trees cover the keys in memory, and the rows that the survey has read."""
         store, tree = self.store, HashTrees(ring_size=RING_SIZE)
         keys = [key for key in KEYS if store.partition(key) == partition]
-        keys = [key for key in keys if key in store.shards[partition] or not store.residency.is_unread(partition, key)]
+        keys = [
+            key for key in keys if key in store.partitions[partition] or not store.residency.is_unread(partition, key)
+        ]
         sizes = [entry_bytes(key, self.stored(key)) for key in keys if records.holds_value(self.stored(key))]
         assert (store.key_counts.live[partition], store.live_bytes([partition])) == (len(sizes), sum(sizes))
         expiring = [key for key in keys if records.traits(self.stored(key)) & records.WILL_EXPIRE]
@@ -228,7 +230,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         store = self.store
         held_bytes = 0
         for key in KEYS:
-            in_memory = store.shards[store.partition(key)].get(key)
+            in_memory = store.partitions[store.partition(key)].get(key)
             in_tables = self.tables.get(key, ABSENT)
             if in_memory is not None:
                 held_bytes += len(key) + len(in_memory) + ENTRY_OVERHEAD_BYTES
@@ -248,7 +250,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
                 self.check_counts(partition)
             volatile = store.key_counts.volatile[partition]
             assert volatile.keys() == {
-                key for key, record in store.shards[partition].items() if records.will_expire(record)
+                key for key, record in store.partitions[partition].items() if records.will_expire(record)
             }
             assert all(key in slot.keys for key, slot in volatile.items())
 
@@ -270,7 +272,7 @@ def test_only_some_absent_keys_are_remembered() -> None:
     for key in asked:
         store_loading.loaded(store, store.partition(key), key, None)
         store_unloading.drop_absent(store, keep=asked[:10])
-    assert sum(map(len, store.shards)) <= residency.ABSENT_KEYS_MAX
+    assert sum(map(len, store.partitions)) <= residency.ABSENT_KEYS_MAX
     assert not store_loading.cold(store, asked[:10])
     assert len(store_loading.cold(store, asked)) == 1000
 
@@ -285,10 +287,10 @@ def test_keys_that_were_deleted_leave_memory_once_the_tables_lack_them() -> None
         store.forget(store.partition(key), key, by_all=True)
     for _ in store.freeze([]).batches():
         store_unloading.drop_absent(store, keep=())
-        assert sum(map(len, store.shards)) == len(deleted), "the tables may still have them"
+        assert sum(map(len, store.partitions)) == len(deleted), "the tables may still have them"
     store.written_out()
     store_unloading.drop_absent(store, keep=())
-    assert sum(map(len, store.shards)) == residency.ABSENT_KEYS_MAX
+    assert sum(map(len, store.partitions)) == residency.ABSENT_KEYS_MAX
 
 
 def test_a_freeze_writes_each_key_once_as_it_is_when_its_batch_is_made() -> None:
@@ -343,7 +345,7 @@ def test_deleted_copies_leave_nothing_in_memory() -> None:
         key = b"guest:%d" % number
         store.merge_pairs([key, records.string(b"v", stamp=5, actor=ACTOR)])
         store.forget(store.partition(key), key)
-    assert not any(store.shards)
+    assert not any(store.partitions)
     assert store.keys_count() == 0
     assert all(record is None for batch in store.freeze([]).batches() for _, _, record in batch)
 
@@ -365,7 +367,7 @@ def test_a_start_counts_all_records_and_keeps_those_that_fit() -> None:
     assert not store.residency.resident
     assert store.used_bytes < 3000 + 300
     assert store.used_bytes == sum(
-        len(key) + len(record) + ENTRY_OVERHEAD_BYTES for shard in store.shards for key, record in shard.items()
+        len(key) + len(record) + ENTRY_OVERHEAD_BYTES for shard in store.partitions for key, record in shard.items()
     )
     assert store.get(b"key:1") == newer
     assert records.value_of(store.get(b"key:2"), 0) == b"table"

@@ -28,11 +28,11 @@ def wait_archived(nodes, wall_ms=None):
         wait_until(f"the archive of {node.name} is new enough", lambda node=node: reaches(node), every_s=0.2)
 
 
-def shipper_of(node):
+def uploader_of(node):
     return next(iter(children_of(node)), None)
 
 
-def kill_and_wait_for_shippers(*nodes):
+def kill_and_wait_for_uploaders(*nodes):
     """Kill nodes, and wait until nothing writes to their directories. A shipper outlives its node for a moment."""
     children = [child for node in nodes for child in children_of(node)]
     for node in nodes:

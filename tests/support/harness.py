@@ -151,7 +151,7 @@ class Process:
         store.written_out()
         if not store.residency.bounded:
             store.residency.bound(1)
-        while store_unloading.unload(store, 0, keep=self.node.load_queue.keys, partitions_max=len(store.shards)):
+        while store_unloading.unload(store, 0, keep=self.node.load_queue.keys, partitions_max=len(store.partitions)):
             pass
 
 
@@ -198,7 +198,7 @@ class World:
             ring_size=ring_size,
             replica_count=int(named["replication-factor"]),
             format_in_use=formats.NEWEST,
-            is_spread=named.get("cluster-enabled") != "no",
+            is_distributed=named.get("cluster-enabled") != "no",
         )
         linearizable = [number for number in range(16) if named.get(f"db{number}-consistency") == "linearizable"]
         self.ring = msgspec.structs.replace(self.ring, linearizable=tuple(linearizable))

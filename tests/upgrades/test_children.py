@@ -8,7 +8,7 @@ import signal
 import pytest
 
 from respkv.datatypes.rdb import files
-from tests.support.archives import shipper_of, wait_archived
+from tests.support.archives import uploader_of, wait_archived
 from tests.support.command_line import respkv
 from tests.upgrades.releases import FORMAT_7, has_commit, unpack
 from tools.cluster.harness import ROOT, running_cluster, wait_until
@@ -34,9 +34,9 @@ def test_a_running_node_saves_and_archives_after_its_installation_was_upgraded(t
 
         (installation / "respkv").rename(tmp_path / "former")
         (installation / "respkv").symlink_to(ROOT / "respkv")
-        former = shipper_of(node)
+        former = uploader_of(node)
         os.kill(former, signal.SIGKILL)
-        wait_until("a new shipper runs", lambda: shipper_of(node) not in {None, former})
+        wait_until("a new shipper runs", lambda: uploader_of(node) not in {None, former})
         node.ask("SET", "after", 1)
 
         assert node.ask("SAVE") == b"OK"

@@ -40,7 +40,7 @@ USUAL_S = 30.0
 SETTLE_S = 5.0
 LOOK_S = 0.25
 FEW_HINTS = ("--max-hints-size", "1mb")
-AWAY, EMPTIED = f"away for {MISSED_KEYS:,} writes", "its directory deleted"
+UNREACHABLE, EMPTIED = f"away for {MISSED_KEYS:,} writes", "its directory deleted"
 
 
 Request = Callable[[redis.Redis, int], None]
@@ -148,14 +148,14 @@ def run() -> None:
         rounds.append(_round())
         usual_ms = p99_ms(rounds[-1].of("usual"))
         told = [f"round {number + 1}: usual p99 {usual_ms:.2f} ms"]
-        for title in (AWAY, EMPTIED):
+        for title in (UNREACHABLE, EMPTIED):
             p99 = p99_ms(rounds[-1].of(title))
             told.append(f"{title}: {rounds[-1].whole_s[title]:.1f} s, p99 {p99:.2f} ms ({p99 / usual_ms:.2f})")
         print("; ".join(told), flush=True)
     usual_ms = p99_ms([latency for each in rounds for latency in each.of("usual")])
     failed = sum(each.failed for each in rounds)
     print(f"all rounds: usual p99 {usual_ms:.2f} ms at {RATE} requests/s; {failed} requests failed", flush=True)
-    for title in (AWAY, EMPTIED):
+    for title in (UNREACHABLE, EMPTIED):
         p99 = p99_ms([latency for each in rounds for latency in each.of(title)])
         seconds = sorted(each.whole_s[title] for each in rounds)
         print(
@@ -174,7 +174,7 @@ def _round() -> Round:
             _usual(found, cluster)
             third.kill()
             write(first.port, "missed", MISSED_KEYS)
-            _returns(found, AWAY, cluster)
+            _returns(found, UNREACHABLE, cluster)
             _usual(found, cluster)
             third.kill()
             shutil.rmtree(third.folder)

@@ -106,7 +106,7 @@ class Cluster:
         self._requests = requests
         for process in world.processes:
             process.start()
-        if obstacle := world.wait(lambda: world.unrest() if world.is_founded() else "not founded", PATIENCE_S):
+        if obstacle := world.wait(lambda: world.unrest() if world.is_bootstrapped() else "not founded", PATIENCE_S):
             raise RuntimeError(f"{size} nodes did not come to rest: {obstacle}")
         self._nodes = [TimedNode(node) for _, node in world.nodes()]
         for process, node in zip(world.processes, self._nodes, strict=True):

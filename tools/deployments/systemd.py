@@ -98,7 +98,7 @@ def check_template(workspace: Workspace) -> None:
 
 def _stop_with_archive(machine: Machine, units: list[str], ports: list[int]) -> None:
     for port in ports:
-        wait_for(f"the archive of port {port} is shipped", partial(_is_shipping, machine, port))
+        wait_for(f"the archive of port {port} is shipped", partial(_is_uploading, machine, port))
     last = secrets.token_hex(8)
     machine.shell(f"{_asking(ports[0], 'SET', 'last', last)}; systemctl stop {' '.join(units)}")
     expect("a stop is clean", {machine.show(unit, "Result")[0] for unit in units}, {"success"})
@@ -106,14 +106,14 @@ def _stop_with_archive(machine: Machine, units: list[str], ports: list[int]) -> 
     expect("the archive has the last write before it", machine.shell(f"grep -c {last} /root/last.rdb || true"), "1")
 
 
-def _is_shipping(machine: Machine, port: int) -> bool:
+def _is_uploading(machine: Machine, port: int) -> bool:
     info = dict(line.split(":", 1) for line in machine.ask(port, "INFO", "everything").splitlines() if ":" in line)
     return info["respkv_archive"] == "ok"
 
 
 def _shut_down(machine: Machine) -> None:
     """A node waits some seconds for its child process, so stopping that one makes the stop long enough to be seen."""
-    wait_for("it ships again after a start", partial(_is_shipping, machine, PORT))
+    wait_for("it ships again after a start", partial(_is_uploading, machine, PORT))
     (node,) = machine.show("respkv", "MainPID")
     state = machine.shell(f"""
         kill -STOP $(grep -ls '^PPid:.{node}$' /proc/[0-9]*/status | cut -d/ -f3)

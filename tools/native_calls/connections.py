@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from respkv.backup.archive.storage import MissingError, StorageAwayError
+from respkv.backup.archive.storage import MissingError, StorageUnreachableError
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
 from respkv.server.tls import Certificates, TlsSocket
@@ -112,11 +112,13 @@ def obstore_paths(folder: Path) -> Iterator[CallPath]:
             calling("list objects after a name", lambda: list(bucket.objects("folder", after="a"))),
             calling("list folders", bucket.folders, ""),
             calling("delete", bucket.delete, ["folder/missing"]),
-            raising("put with a wrong secret", StorageAwayError, refused.put, "folder/object", _DATA),
+            raising("put with a wrong secret", StorageUnreachableError, refused.put, "folder/object", _DATA),
             calling("create a client", Bucket, url),
         )
         for path in paths:
             yield path._replace(calls_max=_REQUESTS_MAX)
         s3.kill()
         # Each call waits between its retries.
-        yield raising("put while S3 is down", StorageAwayError, bucket.put, "object", _DATA)._replace(calls_max=100)
+        yield raising("put while S3 is down", StorageUnreachableError, bucket.put, "object", _DATA)._replace(
+            calls_max=100
+        )

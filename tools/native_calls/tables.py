@@ -77,7 +77,7 @@ def _reads(tables: Tables) -> Iterator[CallPath]:
     yield calling("scan, one page", partial(tables.scan, 1, first_hash=0, rows_max=2))
     yield returning("scan, empty partition", ([], None), partial(tables.scan, 2, first_hash=0, rows_max=2))
     yield calling("scan, backwards and abandoned", lambda: next(tables.raw_rows(1, backwards=True)))
-    yield calling("purge_below", partial(tables.purge_below, bytes(STAMP_BYTES), range(1, 2), rows_max=2))
+    yield calling("delete_below", partial(tables.delete_below, bytes(STAMP_BYTES), range(1, 2), rows_max=2))
     yield calling("statistics", tables.statistics)
     yield calling("file_counts", tables.file_counts)
     yield calling("is_buffer_empty", tables.is_buffer_empty)
@@ -98,12 +98,12 @@ def _writes(tables: Tables) -> Iterator[CallPath]:
 
     def write_and_purge() -> None:
         tables.write([(3, b"key", _RECORD)])
-        tables.purge_ranges(b"\xff" * STAMP_BYTES, range(3, 4))
+        tables.delete_ranges(b"\xff" * STAMP_BYTES, range(3, 4))
         tables.write_out()
 
     # The buffer is so small that RocksDB flushes and compacts all the time, and refuses some of the writes.
     yield in_turn("write, with stalls", lambda key: tables.write([(1, key, _RECORD), (2, key, None)]), _KEYS)
     yield CallPath("write_out", write_and_flush, calls_max=5000)
-    yield CallPath("purge_ranges", write_and_purge, calls_max=5000)
+    yield CallPath("delete_ranges", write_and_purge, calls_max=5000)
     yield CallPath("compact", tables.compact, calls_max=1000)
     yield calling("write_out, nothing to flush", tables.write_out)

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from respkv.backup.archive import layout
 from respkv.backup.archive.layout import BASE, OBJECT_BYTES, Base, ChainIndex, name_chunk
 from respkv.backup.archive.local_log import LocalLog
-from respkv.backup.archive.shipping import Shipper, StateNoted
+from respkv.backup.archive.shipping import StateNoted, Uploader
 from respkv.errors import DamageError
 from respkv.storage.disk.holds import ARCHIVE_BASE_HOLD, hold_path, make_base
 from respkv.storage.disk.mark import read_marks
@@ -46,19 +46,19 @@ def is_base_due(index: ChainIndex, *, position: int, wall_ms: int) -> bool:
     return age_s >= AGE_MIN_S and position - last.position >= max(last.size_bytes, LOG_BYTES_MIN)
 
 
-def add_base(shipper: Shipper, *, wait_for_state: Callable[[int], StateNoted]) -> None:
+def add_base(uploader: Uploader, *, wait_for_state: Callable[[int], StateNoted]) -> None:
     """Store the chunks that the chain lacks, and add the base to the index. Raises what the shipper raises.
 
     `wait_for_state` makes the node log a state note after a log position, and returns once that note is shipped.
     """
-    hold = hold_path(shipper.directory, ARCHIVE_BASE_HOLD)
-    chunks = _Chunks(shipper)
+    hold = hold_path(uploader.directory, ARCHIVE_BASE_HOLD)
+    chunks = _Chunks(uploader)
     shutil.rmtree(hold, ignore_errors=True)
     try:
-        make_base(shipper.directory, hold)
-        log = LocalLog(shipper.directory, hold)
+        make_base(uploader.directory, hold)
+        log = LocalLog(uploader.directory, hold)
         noted = wait_for_state(log.appended_position())
-        end = shipper.progress.position
+        end = uploader.progress.position
         head = chunks.store(map(layout.pack, log.pieces(read_marks(hold / "log")[0].start_position, end)))
         shutil.rmtree(hold / "log", ignore_errors=True)
         files = {}
@@ -69,20 +69,20 @@ def add_base(shipper: Shipper, *, wait_for_state: Callable[[int], StateNoted]) -
     finally:
         shutil.rmtree(hold, ignore_errors=True)
     base = Base(noted.clocks, end, files, head, chunks.size_bytes)
-    kept = [each for each in shipper.index.bases if not shipper.was_index_missing or not chunks.is_lost(each)]
-    shipper.change_index(lambda index: replace(index, bases=[*kept, base]))
-    shipper.unnamed_chunks.clear()
-    shipper.trust_bases()
+    kept = [each for each in uploader.index.bases if not uploader.was_index_missing or not chunks.is_lost(each)]
+    uploader.change_index(lambda index: replace(index, bases=[*kept, base]))
+    uploader.unnamed_chunks.clear()
+    uploader.trust_bases()
 
 
 class _Chunks:
     """Stores each distinct chunk once, so that table files which have not changed are not shipped again."""
 
-    def __init__(self, shipper: Shipper) -> None:
-        self._storage = shipper.storage
-        self._folder = f"{shipper.chain}/{BASE}"
-        self._unnamed = shipper.unnamed_chunks
-        known = self._unnamed.union(*map(Base.chunks, shipper.index.bases))
+    def __init__(self, uploader: Uploader) -> None:
+        self._storage = uploader.storage
+        self._folder = f"{uploader.chain}/{BASE}"
+        self._unnamed = uploader.unnamed_chunks
+        known = self._unnamed.union(*map(Base.chunks, uploader.index.bases))
         self._stored = {listed.name for listed in self._storage.names(self._folder) if listed.name in known}
         self.size_bytes = 0
 

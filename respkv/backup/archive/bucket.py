@@ -23,7 +23,7 @@ from obstore.exceptions import BaseError, NotFoundError
 from obstore.store import S3Store
 
 from respkv.backup.archive.layout import unseal
-from respkv.backup.archive.storage import Listed, MissingError, Storage, StorageAwayError, StorageFullError
+from respkv.backup.archive.storage import Listed, MissingError, Storage, StorageFullError, StorageUnreachableError
 from respkv.errors import DamageError
 
 if TYPE_CHECKING:
@@ -76,7 +76,7 @@ class Bucket(Storage):
             yield
         except (BaseError, OSError, ValueError) as error:
             reason = _reason_in(str(error))
-            kind = StorageFullError if _FULL.search(_URL.sub("", reason)) else StorageAwayError
+            kind = StorageFullError if _FULL.search(_URL.sub("", reason)) else StorageUnreachableError
             raise kind(f"cannot use {self._url}: {reason}") from None
 
     def _put(self, name: str, data: bytes) -> None:
@@ -87,7 +87,7 @@ class Bucket(Storage):
             with suppress(MissingError):
                 if self._get(name) == data:
                     return
-            raise StorageAwayError(f"cannot use {self._url}: it accepts an object, but does not return it")
+            raise StorageUnreachableError(f"cannot use {self._url}: it accepts an object, but does not return it")
 
     def _get(self, name: str) -> bytes:
         with self._explained():
@@ -97,7 +97,9 @@ class Bucket(Storage):
                 if _NO_SUCH_KEY not in str(error):
                     if "<Code>" in str(error):
                         raise
-                    raise StorageAwayError(f"cannot use {self._url}: it answers 404, but not as S3 does") from None
+                    raise StorageUnreachableError(
+                        f"cannot use {self._url}: it answers 404, but not as S3 does"
+                    ) from None
         raise MissingError(name)
 
     def get(self, name: str) -> bytes:
@@ -108,7 +110,7 @@ class Bucket(Storage):
         except DamageError:
             if self._listed_size(name) == (None if data is None else len(data)):
                 raise
-        raise StorageAwayError(f"cannot use {self._url}: an object that it returns differs from its listing")
+        raise StorageUnreachableError(f"cannot use {self._url}: an object that it returns differs from its listing")
 
     def _listed_size(self, name: str) -> int | None:
         with self._explained():
@@ -153,9 +155,9 @@ def _check_variables(*, endpoint: str) -> None:
     """
     for name in _REQUEST_VARIABLES:
         if not _WORD.fullmatch(os.environ.get(name, "")):
-            raise StorageAwayError(f"{name} has a space, a line break or a character that is not ASCII")
+            raise StorageUnreachableError(f"{name} has a space, a line break or a character that is not ASCII")
     if endpoint and not _ENDPOINT.fullmatch(endpoint):
-        raise StorageAwayError("AWS_ENDPOINT_URL has to be http://HOST[:PORT] or https://HOST[:PORT]")
+        raise StorageUnreachableError("AWS_ENDPOINT_URL has to be http://HOST[:PORT] or https://HOST[:PORT]")
 
 
 def _check_credentials(*, has_endpoint: bool) -> None:
@@ -167,7 +169,7 @@ def _check_credentials(*, has_endpoint: bool) -> None:
         return
     is_disabled = os.environ.get("AWS_EC2_METADATA_DISABLED", "").lower()
     if is_disabled == "true" or (has_endpoint and is_disabled != "false"):
-        raise StorageAwayError("S3 needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment")
+        raise StorageUnreachableError("S3 needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment")
 
 
 def _reason_in(text: str) -> str:

@@ -27,7 +27,7 @@ from respkv.backup.archive.shipping import (
     pieces_in,
     saved_progress,
 )
-from respkv.backup.archive.storage import Storage, StorageAwayError
+from respkv.backup.archive.storage import Storage, StorageUnreachableError
 from respkv.engine.archiving import Role
 from respkv.errors import DamageError
 from respkv.storage.disk.holds import ARCHIVE_HOLD, hold_path
@@ -101,7 +101,7 @@ class Ownership:
     def _check_missing(self, name: str) -> None:
         with suppress(DamageError):
             self.storage.get(name)
-            raise StorageAwayError("the listing of the archive lacks an object that exists")
+            raise StorageUnreachableError("the listing of the archive lacks an object that exists")
 
     def _index_of(self, chain: str) -> ChainIndex:
         with suppress(DamageError):

@@ -34,8 +34,8 @@ from respkv.backup.archive.layout import (
     PieceName,
     parse_piece_name,
 )
-from respkv.backup.archive.shipping import Place, Shipper, give_up_chain
-from respkv.backup.archive.storage import Listed, Storage, StorageAwayError
+from respkv.backup.archive.shipping import Place, Uploader, give_up_chain
+from respkv.backup.archive.storage import Listed, Storage, StorageUnreachableError
 from respkv.errors import DamageError
 from respkv.placement.decoding import decode_ring
 
@@ -82,32 +82,32 @@ class Retention:
         self._storage_ahead_s = -math.inf
         """The storage's clock is at least this far ahead of this machine's monotonic clock."""
 
-    def delete_old(self, shipper: Shipper) -> None:
+    def delete_old(self, uploader: Uploader) -> None:
         """Shorten the node's current chain, and delete the chains that ended long ago."""
-        totals, _ = self._shorten_own(shipper, is_full=False)
-        if shipper.index.bases:
+        totals, _ = self._shorten_own(uploader, is_full=False)
+        if uploader.index.bases:
             # While this node cannot write to the storage, other nodes may be unable to as well. So the age of their
             # chains is measured against this node's newest piece.
             now_s = min(totals.newest_s, self._clocks().wall_s)
             for chain in chains_of(self._storage, self._place.cluster):
-                if chain != shipper.chain:
+                if chain != uploader.chain:
                     self._delete_if_ended(chain, now_s=self._now_s() if self._is_own(chain) else now_s)
 
-    def make_room(self, shipper: Shipper | None) -> None:
+    def make_room(self, uploader: Uploader | None) -> None:
         """Delete everything that has expired from a full storage.
 
         `shipper` is None if the storage had no room to begin a chain. Raises DamageError if the shipper's chain had to
         be given up.
         """
         chains = [
-            each for each in chains_of(self._storage, self._place.cluster) if not shipper or each != shipper.chain
+            each for each in chains_of(self._storage, self._place.cluster) if not uploader or each != uploader.chain
         ]
         indexes = {chain: index for chain in filter(self._is_own, chains) if (index := self._last_index_of(chain))}
         deleted_count = sum(self._shorten_ended(chain, index) for chain, index in indexes.items())
         totals = None
-        if shipper:
-            totals, count = self._shorten_own(shipper, is_full=True)
-            deleted_count, indexes[shipper.chain] = deleted_count + count, shipper.index
+        if uploader:
+            totals, count = self._shorten_own(uploader, is_full=True)
+            deleted_count, indexes[uploader.chain] = deleted_count + count, uploader.index
         with_bases = [chain for chain, index in indexes.items() if index.bases]
         newest = max(with_bases, key=lambda chain: indexes[chain].bases[-1].clocks, default=None)
         rings = [decode_ring(each.state.ring) for each in indexes[newest].standings[-1:]] if newest else []
@@ -115,8 +115,8 @@ class Retention:
         for chain in chains:
             if chain != newest and (chain in indexes or (members and chain.split("/")[1] not in members)):
                 deleted_count += self._delete_if_ended(chain, now_s=self._now_s())
-        if shipper and totals and not deleted_count:
-            self._end_if_stuck(shipper, totals)
+        if uploader and totals and not deleted_count:
+            self._end_if_stuck(uploader, totals)
 
     def _is_own(self, chain: str) -> bool:
         return chain.split("/")[1] == self._place.node
@@ -137,29 +137,29 @@ class Retention:
     def _is_old(self, time_s: float) -> bool:
         return time_s <= self._now_s() - self._retention_s
 
-    def _shorten_own(self, shipper: Shipper, *, is_full: bool) -> tuple[_ChainTotals, int]:
+    def _shorten_own(self, uploader: Uploader, *, is_full: bool) -> tuple[_ChainTotals, int]:
         """Shorten the shipper's chain. Returns its totals, and how many objects were deleted.
 
         Recent chunks of an unfinished base are kept for the next try, unless `is_full`.
         """
-        chain, before = shipper.chain, shipper.index
+        chain, before = uploader.chain, uploader.index
         totals = self._totals_of(chain, before)
         if is_full and totals.end and totals.oldest_s[-1] == math.inf:
             # The storage has refused every piece after the newest base. That base is as old as the piece before it.
             totals.oldest_s[-1] = totals.newest_s
         if (first := self._first_base(before, totals)) and first is not before.bases[0]:
-            shipper.shorten_index(partial(_beginning_with, first))
-        if is_refused := shipper.index.bases != before.bases:
-            with suppress(StorageAwayError):
-                shipper.change_index(lambda index: index)
+            uploader.shorten_index(partial(_beginning_with, first))
+        if is_refused := uploader.index.bases != before.bases:
+            with suppress(StorageUnreachableError):
+                uploader.change_index(lambda index: index)
                 is_refused = False
-        needed = _chunks_of(shipper.index)
+        needed = _chunks_of(uploader.index)
 
         def is_unneeded(chunk: Listed) -> bool:
-            is_begun = not is_full and chunk.name in shipper.unnamed_chunks and not self._is_old(chunk.modified_s)
+            is_begun = not is_full and chunk.name in uploader.unnamed_chunks and not self._is_old(chunk.modified_s)
             if chunk.name in needed or is_begun:
                 return False
-            shipper.unnamed_chunks.discard(chunk.name)
+            uploader.unnamed_chunks.discard(chunk.name)
             return True
 
         count = self._delete_before(chain, first, totals) + self._delete_chunks(chain, is_unneeded)
@@ -167,7 +167,7 @@ class Retention:
             # No restore can use the log before the first base, and that log takes the room which the base needs.
             count += self._delete(f"{chain}/{LOG}/{each.name}" for _, each in _pieces(self._storage, chain))
         if is_refused:
-            shipper.change_index(lambda index: index)
+            uploader.change_index(lambda index: index)
         return totals, count
 
     def _shorten_ended(self, chain: str, index: ChainIndex) -> int:
@@ -178,7 +178,7 @@ class Retention:
             return 0
         shorter, name = _beginning_with(first, index), f"{chain}/{INDEX}"
         if is_refused := shorter.bases != index.bases:
-            with suppress(StorageAwayError):
+            with suppress(StorageUnreachableError):
                 self._storage.put(name, layout.pack(shorter))
                 is_refused = False
         unneeded = _chunks_of(index) - _chunks_of(shorter)
@@ -210,18 +210,18 @@ class Retention:
         chunks = (each for each in self._storage.names(f"{chain}/{BASE}") if DIGEST.fullmatch(each.name))
         return self._delete(f"{chain}/{BASE}/{each.name}" for each in chunks if is_unneeded(each))
 
-    def _end_if_stuck(self, shipper: Shipper, totals: _ChainTotals) -> None:
+    def _end_if_stuck(self, uploader: Uploader, totals: _ChainTotals) -> None:
         """Give up the chain if a full storage has deadlocked it.
 
         A new base needs the waiting log to be shipped, and that log needs room which only a new base would free.
         """
-        with shipper.paused():
-            if totals.end >= shipper.progress.position and self._is_tail_in_the_way(
-                shipper.chain, shipper.index, totals
+        with uploader.paused():
+            if totals.end >= uploader.progress.position and self._is_tail_in_the_way(
+                uploader.chain, uploader.index, totals
             ):
-                give_up_chain(shipper.directory)
-                with suppress(StorageAwayError):
-                    self._delete_tail(shipper.chain, shipper.index)
+                give_up_chain(uploader.directory)
+                with suppress(StorageUnreachableError):
+                    self._delete_tail(uploader.chain, uploader.index)
                 raise DamageError("the storage has been full for longer than archive-retention")
 
     def _is_tail_in_the_way(self, chain: str, index: ChainIndex, totals: _ChainTotals) -> bool:
@@ -284,7 +284,7 @@ class Retention:
             return 0
         if index.bases and not is_index_old and end < index.bases[-1].position:
             return 0
-        with suppress(StorageAwayError):
+        with suppress(StorageUnreachableError):
             self._storage.put(name, layout.pack(ChainIndex(index.retention_s)))
         for folder in (f"{chain}/{BASE}", f"{chain}/{LOG}"):
             self._delete(f"{folder}/{each.name}" for each in self._storage.names(folder) if each.modified_s < limit_s)

@@ -1,6 +1,6 @@
 """Adds the log of a running node to its chain.
 
-A *chain* is a stretch of one node's log without a gap. `Shipper` uploads ("ships") the log in pieces, maintains the
+A *chain* is a stretch of one node's log without a gap. `Uploader` uploads ("ships") the log in pieces, maintains the
 chain's index, and saves its progress so that the next process can continue.
 
 Rule 1: A chain has no gap, and each of its segments begins with a clock note. Otherwise the node has run without notes,
@@ -139,10 +139,10 @@ def give_up_chain(directory: Path) -> None:
     shutil.rmtree(hold_path(directory, ARCHIVE_HOLD), ignore_errors=True)
 
 
-class Shipper:
+class Uploader:
     """Ships a node's log to its chain. Methods raise StorageAwayError, and DamageError if the chain cannot go on.
 
-    One thread calls `ship`. Another one may read the attributes, and call the other methods.
+    One thread calls `upload`. Another one may read the attributes, and call the other methods.
     """
 
     def __init__(self, storage: Storage, directory: Path, place: Place, *, retention_s: int) -> None:
@@ -151,7 +151,7 @@ class Shipper:
         self.directory = directory
         self._log = LocalLog(directory, hold_path(directory, ARCHIVE_HOLD))
         self._claims = Claims(directory)
-        self._index_lock, self._ship_lock = threading.Lock(), threading.Lock()
+        self._index_lock, self._upload_lock = threading.Lock(), threading.Lock()
         self._tried: deque[PieceName] = deque(maxlen=CHECKED_PIECES_MAX)
         self.index = ChainIndex(retention_s)
         self.was_index_missing = False
@@ -211,14 +211,14 @@ class Shipper:
         write_atomic(_index_path(self.directory), msgspec.msgpack.encode(_SavedIndex(index, self.was_index_missing)))
         self.index = index
 
-    def ship(self, on_stored: Callable[[], None] = lambda: None) -> None:
+    def upload(self, on_stored: Callable[[], None] = lambda: None) -> None:
         """Store all that is synced now."""
-        with self._ship_lock:
+        with self._upload_lock:
             for piece in self._log.pieces(self.progress.position, self._log.mark().position):
-                self._ship_piece(piece)
+                self._upload_piece(piece)
                 on_stored()
 
-    def _ship_piece(self, piece: LogPiece) -> None:
+    def _upload_piece(self, piece: LogPiece) -> None:
         clocks, state_noted = self._read_notes(piece)
         name = name_piece(piece, clocks)
         self._claims.add(self.chain, name)
@@ -232,8 +232,8 @@ class Shipper:
 
     @contextmanager
     def paused(self) -> Iterator[None]:
-        """Block `ship` while the context is open."""
-        with self._ship_lock:
+        """Block `upload` while the context is open."""
+        with self._upload_lock:
             yield
 
     def check(self) -> None:
@@ -263,7 +263,7 @@ class Shipper:
         tried = self._tried.copy()
         # An earlier process of this node may have stored other pieces at the first position.
         if any(name.start > tried[0].start for name in listed.difference(tried)):
-            with self._ship_lock:
+            with self._upload_lock:
                 self._claims.drop_all()
                 give_up_chain(self.directory)
             raise SecondWriterError("a copy of this directory writes to the same chain of the archive")

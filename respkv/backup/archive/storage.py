@@ -16,11 +16,11 @@ from respkv.errors import DamageError, RespkvError
 from respkv.storage.disk.files import free_disk_bytes, make_directory, replace_file
 
 
-class StorageAwayError(RespkvError):
+class StorageUnreachableError(RespkvError):
     """The storage does not answer, or refuses a request. The message contains no credentials."""
 
 
-class StorageFullError(StorageAwayError):
+class StorageFullError(StorageUnreachableError):
     """The storage says that it has no room for an object."""
 
 
@@ -60,7 +60,7 @@ class Storage(ABC):
         folder, _, own = name.rpartition("/")
         data = self._get(name)
         if (own, len(data)) not in {listed[:2] for listed in self.objects(folder)}:
-            raise StorageAwayError("the storage returns an object that differs from its listing")
+            raise StorageUnreachableError("the storage returns an object that differs from its listing")
         return unseal(name, data)
 
     @abstractmethod
@@ -121,18 +121,18 @@ class Folder(Storage):
     def _explained(self) -> Iterator[None]:
         try:
             yield
-        except StorageAwayError:
+        except StorageUnreachableError:
             raise
         except FileNotFoundError as error:
-            raise StorageAwayError(f"{Path(error.filename).parent} does not exist") from None
+            raise StorageUnreachableError(f"{Path(error.filename).parent} does not exist") from None
         except (OSError, RespkvError) as error:
             is_full = getattr(error.__cause__ or error, "errno", None) in {errno.ENOSPC, errno.EDQUOT}
-            kind = StorageFullError if is_full else StorageAwayError
+            kind = StorageFullError if is_full else StorageUnreachableError
             raise kind(f"cannot use {self._root}: {getattr(error, 'strerror', None) or error}") from None
 
     def _check_root(self) -> None:
         if not self._root.is_dir():
-            raise StorageAwayError(f"{self._root} is no folder")
+            raise StorageUnreachableError(f"{self._root} is no folder")
 
     def _check_mount(self) -> None:
         if self._mount_file is None:
@@ -141,7 +141,9 @@ class Folder(Storage):
         with self._explained(), suppress(FileNotFoundError):
             root, _, mount = os.fsdecode(self._mount_file.read_bytes()).partition("\n")
         if root == str(self._root) and not Path(mount).is_mount():
-            raise StorageAwayError(f"{mount} is not mounted. If the archive has moved, delete {self._mount_file}")
+            raise StorageUnreachableError(
+                f"{mount} is not mounted. If the archive has moved, delete {self._mount_file}"
+            )
 
     def _remember_mount(self) -> None:
         if self._mount_file is not None:

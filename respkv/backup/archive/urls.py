@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from respkv.backup.archive.storage import Folder, Storage, StorageAwayError
+from respkv.backup.archive.storage import Folder, Storage, StorageUnreachableError
 from respkv.config.archive_url import folder_in, is_bucket, url_problem
 
 
@@ -14,7 +14,7 @@ def open_storage(
 ) -> Storage:
     """Raises StorageAwayError, and ModuleNotFoundError without obstore. The options are for a `Folder`."""
     if problem := url_problem(url):
-        raise StorageAwayError(problem)
+        raise StorageUnreachableError(problem)
     if not is_bucket(url):
         return Folder(Path(folder_in(url)).absolute(), free_bytes_min=free_bytes_min, mount_file=mount_file)
     from respkv.backup.archive.bucket import Bucket  # noqa: PLC0415 - obstore is optional

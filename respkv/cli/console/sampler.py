@@ -233,7 +233,7 @@ class Sampler:
             holders: Holders = []
             # Only the page needs these two, and the user of `respkv metrics` may lack the rights.
             with contextlib.suppress(redis.ResponseError):
-                ranges = ask("CLUSTER", "SLOTS") if status.cluster.is_spread and is_served else []
+                ranges = ask("CLUSTER", "SLOTS") if status.cluster.is_distributed and is_served else []
                 holders = [(first, last, [entry[2].decode() for entry in nodes]) for first, last, *nodes in ranges]
                 self.can_cut = ask("CONFIG", "GET", "enable-debug-command")[1] != b"no"
             self._holders[status.cluster.region] = (seen, holders)

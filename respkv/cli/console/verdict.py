@@ -63,7 +63,7 @@ def _without_losses(status: Status) -> Status:
     """Remove the claims that a running node or its region is lost, which one side of a cut makes (rule 1)."""
     running = [node for node in status.nodes if node.state != "down" and not node.has_left]
     regions = [
-        replace(region, is_away=region.is_away and all(node.region != region.name for node in running))
+        replace(region, is_unreachable=region.is_unreachable and all(node.region != region.name for node in running))
         for region in status.regions
     ]
     called_away = status.cluster.problem.partition("that choose the ring are away")[2]
@@ -104,10 +104,10 @@ def _place_of(pairs: Sequence[tuple[Node, Node]], present: Sequence[Node]) -> st
 
 
 def _absences(status: Status, present: Sequence[Node]) -> list[str]:
-    away = [region.name for region in status.regions if region.is_away]
-    states = Counter(node.state for node in present if node.state != "up" and node.region not in away)
+    unreachable = [region.name for region in status.regions if region.is_unreachable]
+    states = Counter(node.state for node in present if node.state != "up" and node.region not in unreachable)
     nodes = [f"{show_nodes(count)} {'is' if count == 1 else 'are'} {state}" for state, count in sorted(states.items())]
-    return [f"Region {name} is down" for name in away] + nodes
+    return [f"Region {name} is down" for name in unreachable] + nodes
 
 
 def _unfitness(present: Sequence[Node]) -> list[str]:

@@ -107,7 +107,7 @@ def _with_view(status: Status, view: Status) -> Status:
     regions = [
         replace(
             figures.get(each.name, each),
-            is_away=each.is_away,
+            is_unreachable=each.is_unreachable,
             up=sum(node.region == each.name and node.state == "up" and not node.has_left for node in nodes),
         )
         for each in status.regions

@@ -21,7 +21,7 @@ from respkv.config.directive import QUORUM_WORDS
 from respkv.config.quorums import Quorums, resolve_quorum
 from respkv.coordinator.batches import ReadBatch, WriteBatch
 from respkv.coordinator.route_table import RouteTable
-from respkv.databases import database_of, is_linearizable, is_together, shown
+from respkv.databases import database_of, is_linearizable, is_single_leader, shown
 from respkv.datatypes.collection import merge
 from respkv.datatypes.elements.causal_context import CausalContext, context_of
 from respkv.datatypes.kinds.table import KINDS
@@ -109,8 +109,8 @@ def respkv_key(request: Request) -> Steps:
         preference_list=preference,
         replicas=replicas,
         database=database_of(key),
-        is_spread=not is_together(key),
-        shard=partition // table.ring.shard_width if table.ring.shards and not is_together(key) else None,
+        is_distributed=not is_single_leader(key),
+        shard=partition // table.ring.shard_width if table.ring.shards and not is_single_leader(key) else None,
     )
     return bulk(msgspec.json.encode(report))
 

@@ -12,7 +12,7 @@ from respkv.cluster import published
 from respkv.commands.cluster.reports import Database, Shard
 from respkv.config.database_directives import AVAILABLE, LINEARIZABLE, PER_DATABASE, Databases
 from respkv.consensus.leaders import leader_with_majority
-from respkv.databases import DATABASES, is_together
+from respkv.databases import DATABASES, is_single_leader
 from respkv.engine.context import Context
 from respkv.ids import NodeId
 from respkv.placement.ring import ReplicaSet, Ring
@@ -36,7 +36,7 @@ def databases_in_use(context: Context) -> list[Database]:
 def shares_in(ring: Ring, region: str) -> Sequence[ReplicaSet]:
     """Return `Ring.sets_of_shares` with only the replicas in a region, also of linearizable databases."""
     shares = ring.regional(region).sets_of_shares
-    return shares if ring.is_spread else [ring.within(region, replicas) for replicas in shares]
+    return shares if ring.is_distributed else [ring.within(region, replicas) for replicas in shares]
 
 
 def _holders_in(context: Context, region: str, number: int) -> list[NodeId]:
@@ -44,7 +44,7 @@ def _holders_in(context: Context, region: str, number: int) -> list[NodeId]:
     ring, prefix = context.cluster.ring, context.prefix_for(number)
     first = ring.layout.partitions_behind(prefix).start
     holders: Sequence[NodeId]
-    if is_together(prefix):
+    if is_single_leader(prefix):
         holders = ring.regional(region).placements[first].present
     elif ring.shards:
         holders = sorted({node for each in ring.placements[: ring.size : ring.shard_width] for node in each.stored})
@@ -59,7 +59,7 @@ def _size_of_copy(context: Context, holders: Sequence[NodeId], number: int) -> t
     live = {node: _size_on(context, node, number) for node in holders if node in table.usable}
     if not live:
         return None
-    if is_together(prefix := context.prefix_for(number)):
+    if is_single_leader(prefix := context.prefix_for(number)):
         first = table.ring.layout.partitions_behind(prefix).start
         leaders = (table.first_live[first], *table.far_leaders[first])
         return next((live[node] for node in leaders if node in live), max(live.values()))
@@ -91,7 +91,7 @@ def published_counts(context: Context, number: int) -> tuple[int, int, int]:
 def _holders_of(context: Context, number: int) -> Sequence[NodeId]:
     """Return the nodes whose sizes describe a database: those of this region, or all replicas of a single group."""
     table, prefix = context.coordinator.table, context.prefix_for(number)
-    if number in table.ring.linearizable and is_together(prefix):
+    if number in table.ring.linearizable and is_single_leader(prefix):
         return table.primaries(table.ring.layout.partitions_behind(prefix).start)
     return _holders_in(context, table.region, number)
 
@@ -139,9 +139,9 @@ def _describe(context: Context, number: int) -> Database | None:
         return None
     keys, size = _size_of_copy(context, holders, number) or (None, None)
     quorums = table.quorums(first)
-    leader = table.first_live[first] if is_together(prefix) else None
+    leader = table.first_live[first] if is_single_leader(prefix) else None
     has_quorum = all(route.has_quorum() for route in set(table.routes[first : partitions.stop]))
-    if is_linearizable and is_together(prefix):
+    if is_linearizable and is_single_leader(prefix):
         serving = leader_with_majority(number, table, context.membership, me=context.me)
         leader, has_quorum = serving or leader, serving is not None
     shards = [] if number else _describe_shards(context)
@@ -149,14 +149,14 @@ def _describe(context: Context, number: int) -> Database | None:
         number=number,
         consistency=LINEARIZABLE if is_linearizable else AVAILABLE,
         leader=leader,
-        replicas=list(table.whole.placements[first].present) if is_together(prefix) else [],
+        replicas=list(table.whole.placements[first].present) if is_single_leader(prefix) else [],
         keys=keys,
         bytes=size,
         r=quorums.r,
         w=quorums.w,
         has_quorum=has_quorum and all(each.leader for each in shards),
         settings=settings,
-        far_leaders=[node for node in table.far_leaders[first] if is_together(prefix) and node in table.usable],
+        far_leaders=[node for node in table.far_leaders[first] if is_single_leader(prefix) and node in table.usable],
         shards=shards,
     )
 

@@ -93,8 +93,10 @@ def followers(context: Context, client: Client | None) -> list[Address]:
 
 def guess_master(context: Context, database: int, mode: PortMode) -> NodeId | None:
     """Return a replica that this node cannot reach (rule 6). They take turns, because some may be dead."""
-    away = [node for node in replicas_of(context, database, mode) if node not in context.coordinator.table.usable]
-    return away[int(context.turn.now) % len(away)] if away else None
+    unreachable = [
+        node for node in replicas_of(context, database, mode) if node not in context.coordinator.table.usable
+    ]
+    return unreachable[int(context.turn.now) % len(unreachable)] if unreachable else None
 
 
 def _with_port(context: Context, database: int, leader: NodeId | None, mode: PortMode) -> NodeId | None:

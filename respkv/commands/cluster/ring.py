@@ -126,10 +126,10 @@ def respkv_recover(request: Request) -> Steps:
     alive = sorted(node[:8] for node in lost & context.live.usable())
     if alive:
         raise ClientError(f"{', '.join(alive)} is not lost: it can be reached")
-    away = sorted(node[:8] for node in context.cluster.ring.voters - lost - context.live.usable())
-    if away:
+    unreachable = sorted(node[:8] for node in context.cluster.ring.voters - lost - context.live.usable())
+    if unreachable:
         raise ClientError(
-            f"{', '.join(away)} cannot be reached either: start it, or name it, too, if it is lost for ever"
+            f"{', '.join(unreachable)} cannot be reached either: start it, or name it, too, if it is lost for ever"
         )
     if options:
         return _show_plan(context, next_ring.without(context.cluster.ring, lost), lost=lost)
@@ -238,7 +238,7 @@ def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = froz
     numbers = wanted.databases_together
     database_copies = {number: count for number, count in zip(numbers, added[size:], strict=True) if count}
     copied_ratios = {number: count / present.replica_count for number, count in database_copies.items()}
-    if wanted.is_spread:
+    if wanted.is_distributed:
         copied_ratios[0] = copies / max(sum(before.values()), 1)
     are_lost = [lost.issuperset(present.names(replicas)) for replicas in present.sets]
     members = members_by_id(context)
@@ -253,7 +253,7 @@ def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = froz
         bytes=int(sum(stored * copied_ratios.get(number, 0) for number, stored in stored_bytes(context).items())),
         replicas=sum(counts.values()),
         crowded=sum(are_crowded[:size]),
-        is_spread=wanted.is_spread,
+        is_distributed=wanted.is_distributed,
         database_copies=database_copies,
         databases_lost=sorted(compress(numbers, are_lost[size:])),
         databases_crowded=sorted(compress(numbers, are_crowded[size:])),

@@ -21,6 +21,6 @@ def describe_sharing(ring: Ring, machines: Machines) -> Sharing | None:
 def _part(ring: Ring, numbers: set[int]) -> Part:
     layout, size = ring.layout, ring.size
     return Part(
-        ratio=sum(number < size for number in numbers) / size if ring.is_spread else 0.0,
+        ratio=sum(number < size for number in numbers) / size if ring.is_distributed else 0.0,
         databases=sorted(layout.database(layout.partitions_of_set(each).start) for each in numbers if each >= size),
     )

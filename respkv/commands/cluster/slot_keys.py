@@ -10,7 +10,7 @@ from typing import Any
 from respkv.commands.keys.partition_walk import Walk, partitions_in_scope
 from respkv.commands.keys.scan import pass_barrier
 from respkv.commands.shared.options import parse_options
-from respkv.databases import is_together, shown
+from respkv.databases import is_single_leader, shown
 from respkv.engine.context import Request
 from respkv.engine.declare import command
 from respkv.engine.table import wrong_subcommand
@@ -31,7 +31,7 @@ def _partition_of(request: Request, slot: int) -> int:
 
 def _begin(request: Request, slots: Sequence[int]) -> Generator[Step, Any, dict[int, int]]:
     """Return where a walk for these slots begins. A database that is together does not divide its keys by slots."""
-    has_slots = not is_together(request.prefix)
+    has_slots = not is_single_leader(request.prefix)
     partitions = [_partition_of(request, slot) for slot in slots] if has_slots else partitions_in_scope(request)
     yield from pass_barrier(request, partitions)
     return dict.fromkeys(partitions, 0)
@@ -126,7 +126,9 @@ def cluster_slot_stats(request: Request) -> Steps:
         raise wrong_subcommand(request.words)
     scope = set(partitions_in_scope(request))
     slots = [
-        slot for slot in range(first, last + 1) if is_together(request.prefix) or _partition_of(request, slot) in scope
+        slot
+        for slot in range(first, last + 1)
+        if is_single_leader(request.prefix) or _partition_of(request, slot) in scope
     ]
     counts = yield from _count(request, slots)
     if order is not None:

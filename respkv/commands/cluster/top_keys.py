@@ -44,8 +44,8 @@ T = TypeVar("T")
 class Scope(msgspec.Struct, array_like=True):
     """Which keys a request is about."""
 
-    rights: bytes | None
-    """`User.rights` of a restricted user."""
+    permissions: bytes | None
+    """`User.permissions` of a restricted user."""
     database: int | None
     node: NodeId | None
     """Only keys of which this node is a replica."""
@@ -184,7 +184,7 @@ def _number(name: str, highest: int, word: bytes) -> int:
 
 def _scope(request: Request, options: Options) -> Scope:
     client = request.connection
-    return Scope(client.user.rights() if client.is_restricted else None, options.get(b"DB"), options.get(b"NODE"))
+    return Scope(client.user.permissions() if client.is_restricted else None, options.get(b"DB"), options.get(b"NODE"))
 
 
 def _reachable(context: Context) -> list[NodeId]:
@@ -237,7 +237,7 @@ def _from_best_replicas(
 def _is_covered(context: Context, scope: Scope, complete: set[NodeId]) -> bool:
     """Return whether each partition of a scope has a replica with a complete answer."""
     table = context.coordinator.table
-    return context.cluster.is_founded and all(
+    return context.cluster.is_bootstrapped and all(
         not complete.isdisjoint(placement.counting)
         for database, placement in context.cached("placements by database", table, partial(_placements, context))
         if placement.stored and scope.database in {None, database} and scope.node in {None, *placement.stored}

@@ -193,7 +193,7 @@ def select(request: Request) -> bytes | Steps:
     database = context.parse_database(request.words[1], is_internal=request.connection.is_internal)
     if database and not request.mode.has_databases:
         raise ClientError("SELECT is not allowed in cluster mode")
-    if database and context.cluster.is_founded and not context.upgrades.has(formats.DATABASES):
+    if database and context.cluster.is_bootstrapped and not context.upgrades.has(formats.DATABASES):
         return _select_after_switch(request, database)
     request.connection.prefix = context.prefix_for(database)
     return OK

@@ -19,7 +19,7 @@ from itertools import islice
 from typing import Any, Final
 
 from respkv import formats
-from respkv.cluster.published import FORMAT, SURVEY
+from respkv.cluster.published import FORMAT, STARTUP_SCAN
 from respkv.commands.keys import listings
 from respkv.commands.keys.listings import (
     PIECE_ROWS_MAX,
@@ -40,7 +40,7 @@ from respkv.commands.keys.listings import (
 from respkv.commands.shared.ports import slot_masters
 from respkv.coordinator.routes import Route
 from respkv.coordinator.rpc import is_error
-from respkv.databases import is_together
+from respkv.databases import is_single_leader
 from respkv.datatypes.kinds.table import KINDS
 from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import lead_or_raise
@@ -65,7 +65,7 @@ Groups = dict[Readers, list[int]]
 
 def partitions_in_scope(request: Request) -> Sequence[int]:
     """Return the partitions that a command on all keys covers."""
-    if is_together(request.prefix):
+    if is_single_leader(request.prefix):
         return request.context.store.layout.partitions_behind(request.prefix)
     return spread_in_scope(request)
 
@@ -173,7 +173,7 @@ class Walk:
         if not name or self._avoided:
             return self._choose_all(by_route, behind)
         value_of, table = context.membership.application_value, context.coordinator.table
-        told = [(bool(value_of(node, SURVEY)), value_of(node, FORMAT)) for node in table.reachable]
+        told = [(bool(value_of(node, STARTUP_SCAN)), value_of(node, FORMAT)) for node in table.reachable]
         # The inputs must include all that `_choose_all` reads. A route never changes its nodes.
         inputs = (table, by_route, self._quorum, behind, self._prompt, told)
         self._partner = None
@@ -237,7 +237,7 @@ class Walk:
                 node not in route.primary_set,
                 node not in self._prompt,
                 node in behind,
-                bool(context.membership.application_value(node, SURVEY)),
+                bool(context.membership.application_value(node, STARTUP_SCAN)),
                 node not in (context.me, partner),
             )
         )

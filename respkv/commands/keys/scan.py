@@ -18,7 +18,7 @@ from respkv.commands.shared.cursors import cursor_of, parse_position
 from respkv.commands.shared.options import parse_mode
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, parse_pattern, parse_scan, scan_reply
 from respkv.coordinator.refusals import in_part, may_have_effect
-from respkv.databases import DATABASES, database_of, is_together, key_of_group, shown
+from respkv.databases import DATABASES, database_of, is_single_leader, key_of_group, shown
 from respkv.datatypes.elements.names import CURSOR_BITS
 from respkv.engine.context import Request
 from respkv.engine.declare import at_leader, command
@@ -226,7 +226,7 @@ def _flush_keys(request: Request, databases: Sequence[int]) -> Steps:
     cluster = request.context.cluster
     databases = yield from _empty_linearizable(request, databases)
     pending = dict.fromkeys(spread_in_scope(request), 0)
-    if 0 in databases and cluster.is_spread and len(pending) < cluster.ring.size:
+    if 0 in databases and cluster.is_distributed and len(pending) < cluster.ring.size:
         # A flush stamp removes everything. To remove a part of the keys, delete each of them.
         request.context.archiving.note_flush(0)
         walk = Walk(request)
@@ -253,7 +253,7 @@ def _empty_linearizable(request: Request, databases: Sequence[int]) -> Generator
 def _delete_all(request: Request, prefix: bytes) -> Generator[Step, Any, None]:
     """Delete the keys of a linearizable database through its leader. A flush stamp is no decided write."""
     layout = request.context.store.layout
-    partitions = layout.partitions_behind(prefix) if is_together(prefix) else spread_in_scope(request)
+    partitions = layout.partitions_behind(prefix) if is_single_leader(prefix) else spread_in_scope(request)
     yield from pass_barrier(request, partitions)
     request.context.archiving.note_flush(database_of(prefix))
     walk, pending = Walk(request), dict.fromkeys(partitions, 0)

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 from respkv.commands.shared.options import parse_choice, parse_mode
-from respkv.databases import is_together
+from respkv.databases import is_single_leader
 from respkv.engine.context import Request
 from respkv.engine.declare import command, container, script_command
 from respkv.engine.plans.script import ScriptRun, scripts_of
@@ -41,7 +41,7 @@ def run_script(db: Keyspace, script: Script, words: list[bytes], count: int) -> 
     flags, is_read_only = script.flags, words[0][-3] == ord("_")  # As in EVAL_RO.
     declared = words[3 : 3 + count]
     if flags is not None:
-        if b"no-cluster" in flags and not any(map(is_together, (db.asked or declared)[:1])):
+        if b"no-cluster" in flags and not any(map(is_single_leader, (db.asked or declared)[:1])):
             raise ClientError("Can not run script on cluster, 'no-cluster' flag is set.")
         if is_read_only and b"no-writes" not in flags:
             raise ClientError("Can not execute a script with write flag using *_ro command.")

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from respkv.commands.search.queries import begin_query, check_rights, query_words, run_query
+from respkv.commands.search.queries import begin_query, check_permissions, query_words, run_query
 from respkv.databases import database_of
 from respkv.engine.context import Request
 from respkv.engine.declare import command
@@ -136,7 +136,7 @@ def _read(request: Request, cursor_id: int, count: int) -> Steps:
     definition = indexing.catalog.find((cursor.database, cursor.index))
     if not cursor.is_open or digest_of(definition.words[: cursor.definition_length]) != cursor.definition_digest:
         raise ClientError(not_found)
-    check_rights(request, definition, READ)
+    check_permissions(request, definition, READ)
     if len(definition.words) > cursor.definition_length and not cursor.has_rows:
         # A new field can change which documents match and their order, or leave some out of the index.
         raise RefusalError("FT.ALTER has changed the index of the cursor. Start the aggregation again")

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, Final
 
 from respkv import formats
-from respkv.commands.search.queries import begin_query, check_rights, named_index, run_query
+from respkv.commands.search.queries import begin_query, check_permissions, named_index, run_query
 from respkv.databases import database_of
 from respkv.engine.context import Request
 from respkv.engine.declare import command
@@ -33,7 +33,7 @@ def create(request: Request) -> Steps:
     is_exact = len(definition.words) < len(given)
     definition = with_start(definition, stamp=context.cluster.clock.next())
     marked = words_to_store(definition, is_exact=is_exact)
-    check_rights(request, definition, READ)
+    check_permissions(request, definition, READ)
     if definition.options_since_0_8_0 and (obstacle := context.upgrades.obstacle_to_release((0, 8))):
         raise ClientError(f"{definition.options_since_0_8_0[0]} needs respkv 0.8.0 on all nodes, but {obstacle}")
     if definition.needs_newer_format:

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from respkv import formats
-from respkv.commands.search.queries import check_rights, named_index
+from respkv.commands.search.queries import check_permissions, named_index
 from respkv.databases import database_of
 from respkv.engine.context import Request
 from respkv.engine.declare import command
@@ -69,7 +69,7 @@ def _set_alias(request: Request, *, may_exist: bool) -> Steps:
             raise ClientError(f"an alias is limited to {NAME_BYTES_MAX} bytes")
         if (database, index) in catalog.aliases:
             raise ClientError("Unknown index name (or name is an alias itself)")
-        check_rights(request, catalog.find((database, index)), READ)
+        check_permissions(request, catalog.find((database, index)), READ)
         if place in catalog.aliases:
             if not may_exist:
                 raise ClientError("Alias already exists")

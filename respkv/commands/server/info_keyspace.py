@@ -74,7 +74,7 @@ def database_ranges(context: Context) -> list[range]:
     layout = context.store.layout
     found: list[range] = context.cached(
         "database ranges",
-        (layout, context.cluster.is_spread),
+        (layout, context.cluster.is_distributed),
         lambda: [layout.partitions_behind(context.prefix_for(number)) for number in range(DATABASES)],
     )
     return found

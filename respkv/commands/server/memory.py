@@ -73,7 +73,7 @@ def _databases(context: Context) -> dict[str, dict[str, int]]:
     for database, partitions in enumerate(database_ranges(context)):
         part = slice(partitions.start, partitions.stop)
         if any(store.key_counts.live[part]):
-            records_count = sum(map(len, store.shards[part]))
+            records_count = sum(map(len, store.partitions[part]))
             expires = sum(map(sys.getsizeof, filter(None, store.key_counts.volatile[part])))
             found[f"db.{database}"] = {
                 "overhead.hashtable.main": records_count * ENTRY_OVERHEAD_BYTES,

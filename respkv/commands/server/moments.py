@@ -99,7 +99,7 @@ def _parse_range(request: Request, word: bytes) -> tuple[NodeId, Range]:
     if len(numbers) != 2:
         raise SyntaxProblemError
     if as_text(node) not in _live_members(request):
-        raise ClientError(f"node {as_text(node[:8])}: {taking.AWAY}")
+        raise ClientError(f"node {as_text(node[:8])}: {taking.UNREACHABLE}")
     return as_text(node), (parse_integer(numbers[0]), parse_integer(numbers[1]))
 
 

@@ -33,7 +33,7 @@ from respkv.errors import RefusedError
 
 SUSPECT_BEATS: Final = 10
 """A silent node is suspected after at most this many intervals of gossip, plus `SLACK_MAX_S`."""
-RIGHTS: Final = "An export needs a user of the cluster with +info +config|get +respkv|status +select +dbsize"
+PERMISSIONS: Final = "An export needs a user of the cluster with +info +config|get +respkv|status +select +dbsize"
 
 
 def why_unsettled(status: Status) -> str:
@@ -101,7 +101,7 @@ class LiveCluster(LiveSource):
         (reply,) = self._first.ask(command)
         self._first.check_serving()
         if isinstance(reply, Exception):
-            raise RefusedError(f"{self._first.address} answered: {refusal_of(reply).rstrip('.')}. {RIGHTS}")
+            raise RefusedError(f"{self._first.address} answered: {refusal_of(reply).rstrip('.')}. {PERMISSIONS}")
         return reply
 
     def quiet_s(self) -> float:
@@ -137,7 +137,7 @@ class LiveCluster(LiveSource):
             raise
         if counts is None:
             raise RefusedError(
-                f"{self._first.address} does not count the keys of all databases. {RIGHTS} alldbs. "
+                f"{self._first.address} does not count the keys of all databases. {PERMISSIONS} alldbs. "
                 "With a user who is limited by db=, export each of its databases with --database"
             )
         return counts

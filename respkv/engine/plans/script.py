@@ -32,7 +32,7 @@ from typing import Final, NoReturn
 
 from respkv import formats
 from respkv.config.command_names import is_known_command, why_left_out
-from respkv.databases import SHARDED, SPREAD, database_of, is_sharded, is_together, shown, stored
+from respkv.databases import SHARDED, SPREAD, database_of, is_sharded, is_single_leader, shown, stored
 from respkv.engine.acl import check_in_script, is_allowed_in_script
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
@@ -348,7 +348,7 @@ class ScriptRun(Caller):
             allowed = _ALLOWED.get(words[0]) or _allow(words)
             if not allowed.words_min <= len(words) <= allowed.words_max:
                 raise ClientError("Wrong number of args calling Redis command from script")
-            if allowed.refusal and not is_together(self._prefix):
+            if allowed.refusal and not is_single_leader(self._prefix):
                 self._check_in_spread(allowed)
             if self._scripts.caller:
                 self._scripts.node.check_caller(self._scripts.caller, allowed.command, words, database_of(self._prefix))
@@ -388,7 +388,7 @@ class ScriptRun(Caller):
         named = [words[1]] if allowed.has_one_key else allowed.command.keys.of(words)
         if allowed.command.group == "pubsub":
             # Shard channels belong to all databases, so their names must not lead to another one.
-            named = [] if is_together(self._prefix) else [stored(self._prefix, channel) for channel in named]
+            named = [] if is_single_leader(self._prefix) else [stored(self._prefix, channel) for channel in named]
         for key in named:
             if key not in known:
                 self._admit(key)
@@ -555,7 +555,7 @@ def for_caller(client: Client | None, *, is_write: bool) -> list[bytes]:
     return [AS_WRITER if is_write else AS_READER, client.user.as_caller()]
 
 
-def with_rights(client: Client | None, command: Command, words: list[bytes]) -> tuple[Command, list[bytes]]:
+def with_permissions(client: Client | None, command: Command, words: list[bytes]) -> tuple[Command, list[bytes]]:
     """Return what to run for a command, and its words. A script also needs to know the rights of its caller."""
     if client is None or not client.is_restricted or command.group != "scripting":
         return command, words
@@ -571,7 +571,7 @@ def run_without_leader(request: Request, command: Command) -> Steps:
     """
     if command.keys.of(request.words):
         raise CrossSlotError
-    command, words = with_rights(request.client, command, request.words)
+    command, words = with_permissions(request.client, command, request.words)
     assert command.run is not None
     db = request.context.executor.keyspace
     while True:

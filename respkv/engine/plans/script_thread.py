@@ -24,10 +24,10 @@ from typing import Any, Final
 import msgspec
 from xxhash import xxh64_digest
 
-from respkv.databases import is_linearizable, is_together
+from respkv.databases import is_linearizable, is_single_leader
 from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import lead_or_raise, raise_error, release
-from respkv.engine.plans.script import RESERVED_S, scripts_of, with_rights
+from respkv.engine.plans.script import RESERVED_S, scripts_of, with_permissions
 from respkv.engine.plans.script_copies import ScriptCopies
 from respkv.engine.spec import Command
 from respkv.engine.table import COMMANDS
@@ -134,7 +134,7 @@ class _LongScript:
         self._command = command
         self._token = token
         self._started = request.context.turn.now
-        self.keys = list(dict.fromkeys(command.keys.of(request.words) or filter(is_together, [request.prefix])))
+        self.keys = list(dict.fromkeys(command.keys.of(request.words) or filter(is_single_leader, [request.prefix])))
         """All are together. The first one tells the script its database."""
         self.keeps_reservation = is_linearizable(self.keys[0] if self.keys else request.prefix)
         """Whether it has reserved its whole group, so that it can take further keys without a deadlock."""
@@ -320,7 +320,7 @@ class _Run(ScriptThread):
         self.used = list(records)
         """The keys that the script has used so far."""
         self.keyspace.begin(self.used, resp=request.resp)
-        self._command, self._words = with_rights(request.client, command, request.words)
+        self._command, self._words = with_permissions(request.client, command, request.words)
         self.reply = b""
         self.needed: NotReadyError | None = None
         """What the script lacks."""

@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from respkv.databases import database_of, is_sharded, is_together, prefix_of, stored
+from respkv.databases import database_of, is_sharded, is_single_leader, prefix_of, stored
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
 from respkv.engine.monitor import asking_for_calls, show_calls
@@ -73,10 +73,10 @@ def together(context: Context, prefix: bytes, queued: Queued, watched: Mapping[b
     for entry, words in queued:
         found = entry.keys.of(words)
         if entry.group == "pubsub":
-            found = [prefix] if is_together(prefix) else [stored(prefix, channel) for channel in found]
+            found = [prefix] if is_single_leader(prefix) else [stored(prefix, channel) for channel in found]
         elif not found and entry.group == "scripting" and entry.run is not None and is_sharded(prefix):
             continue  # The script may use the slot of the other commands.
-        elif is_together(prefix) and not found and (entry.group == "scripting" or entry.lists_keys):
+        elif is_single_leader(prefix) and not found and (entry.group == "scripting" or entry.lists_keys):
             # It needs no key of its own to find the leader of the database.
             found = [prefix]
         if entry.run is None or (not found and (entry.keys or entry.lists_keys)):

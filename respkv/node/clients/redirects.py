@@ -13,7 +13,7 @@ from __future__ import annotations
 from respkv.cluster.published import RING_EPOCH
 from respkv.commands.cluster.members import map_ports, members_by_id
 from respkv.commands.shared.ports import slot_masters
-from respkv.databases import is_together
+from respkv.databases import is_single_leader
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
 from respkv.engine.spec import Command
@@ -27,14 +27,17 @@ def is_redirected(client: Client) -> bool:
     Nor does a database that is together, because it has no slots.
     """
     return (
-        client.mode.redirects and client.takes_redirects and not client.is_admitted and not is_together(client.prefix)
+        client.mode.redirects
+        and client.takes_redirects
+        and not client.is_admitted
+        and not is_single_leader(client.prefix)
     )
 
 
 def is_cut_off(context: Context) -> bool:
     """Return whether this node needs other nodes of its region, and reaches none."""
     cluster = context.cluster
-    if cluster.is_founded and cluster.members_count - len(cluster.far_members) == 1:
+    if cluster.is_bootstrapped and cluster.members_count - len(cluster.far_members) == 1:
         return False
     return len(context.live.near()) == 1
 

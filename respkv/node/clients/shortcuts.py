@@ -57,7 +57,7 @@ def _uses_only_its_keys(command: Command) -> bool:
     )
 
 
-class Rights:
+class Permissions:
     """A fast check of a restricted user's rights on one connection. The general path reports refusals."""
 
     __slots__ = ("_databases", "_prefixes", "_user")
@@ -84,7 +84,7 @@ class Rights:
 
 
 class Shortcuts:
-    """Which shortcuts the node's state allows. The session has already checked `is_usual` and the user's `Rights`."""
+    """Which shortcuts the node's state allows. The session has checked `is_usual` and the user's `Permissions`."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -194,7 +194,7 @@ class Shortcuts:
             # A monitor or a pause may have begun in this turn. Neither concerns a command that is only queued.
             if context.monitors or context.pause.holds(command, client.transaction):
                 return False
-        elif not (_uses_only_its_keys(command) and context.cluster.is_founded):
+        elif not (_uses_only_its_keys(command) and context.cluster.is_bootstrapped):
             return False
         if client.is_restricted:
             database = client.database if client.transaction is None else client.queued_database

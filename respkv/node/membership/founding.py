@@ -98,7 +98,7 @@ class Founding:
         """
         if (
             not self._listed
-            or self._cluster.is_founded
+            or self._cluster.is_bootstrapped
             or self._cluster.turn.now < self._heard_until
             or self._has_keys()
         ):
@@ -107,7 +107,7 @@ class Founding:
         places += [f"db{database}-consistency linearizable" for database in self._cluster.settings.linearizable()]
         shards = self._cluster.settings.db0_shards
         places += [] if shards == SHARDS_DEFAULT else [f"db0-shards {shards}"]
-        places += [] if self._cluster.is_spread else ["cluster-enabled no"]
+        places += [] if self._cluster.is_distributed else ["cluster-enabled no"]
         return hashlib.sha1("\n".join(places).encode(), usedforsecurity=False).hexdigest()
 
     def found_with(self, answers: Mapping[NodeId, Application]) -> None:
@@ -121,11 +121,11 @@ class Founding:
         if len(others) == len(self._listed):
             raise NotYetError("none of the nodes in cluster-nodes has a cluster that this node could join")
         found = {(answer.host, answer.cluster_port): (node, answer) for node, answer in answers.items()}
-        if away := ", ".join(
+        if unreachable := ", ".join(
             host_and_port(address.host, address.port) for address in others if address.place not in found
         ):
             advice = f"Start it, or repair the network. {IF_FOUNDER_GONE}"
-            raise NotYetError(f"{away} cannot be reached, and may hold data. {advice}")
+            raise NotYetError(f"{unreachable} cannot be reached, and may hold data. {advice}")
         if len(self._listed) > self._cluster.ring.size:
             raise NotYetError(
                 f"ring-size {self._cluster.ring.size} is smaller than the number of nodes in cluster-nodes"
@@ -159,7 +159,7 @@ class Founding:
 
         Empty nodes that know its address join it. Raises ClientError if there is one.
         """
-        if self._cluster.is_founded:
+        if self._cluster.is_bootstrapped:
             raise ClientError("this node belongs to a cluster already")
         if self._cluster.turn.now < self._heard_until:
             raise ClientError("there is a cluster, which this node is about to join")
@@ -179,12 +179,14 @@ class Founding:
             ring_size=cluster.ring.size,
             replica_count=cluster.settings.replication_factor,
             format_in_use=number,
-            is_spread=cluster.is_spread,
+            is_distributed=cluster.is_distributed,
             machines=machines,
         )
         if ring.together_count:
-            has_shards = ring.is_spread and formats.SHARDS.is_in(number)
-            switched = [each for each in cluster.settings.linearizable() if each or has_shards or not ring.is_spread]
+            has_shards = ring.is_distributed and formats.SHARDS.is_in(number)
+            switched = [
+                each for each in cluster.settings.linearizable() if each or has_shards or not ring.is_distributed
+            ]
             shards = min(cluster.settings.db0_shards, ring.size) if has_shards else 0
             chosen = next_ring.with_consistency(ring, switched, db0_shards=shards, machines=machines)
             ring = msgspec.structs.replace(chosen, epoch=ring.epoch)

@@ -93,7 +93,7 @@ class Sieve:
 
     def _next_to_read(self, first: int, *, end: int) -> int:
         """Return the first partition of a range that may have rows, or else its last one."""
-        shards = self._store.shards
+        shards = self._store.partitions
         if shards[first] or not self._store.residency.resident:
             return first
         for partition in filter(shards.__getitem__, range(first, end)):
@@ -110,7 +110,7 @@ class Sieve:
         looked_at, digests = [0] * count, [0] * count
         keys: dict[int, list[bytes]] = {}
         self._rows_left = limit
-        for index in compress(range(count), map(self._store.shards.__getitem__, partitions)):
+        for index in compress(range(count), map(self._store.partitions.__getitem__, partitions)):
             partition = partitions[index]
             self._is_named = partition in named
             self._keys, self._digest, self._looked_at = [], 0, 0
@@ -123,7 +123,7 @@ class Sieve:
 
     def _add_whole(self, partition: int, *, rows_max: int) -> bool:
         """Sift a partition if it is in memory and within the limit. Then only the keys that are named are sorted."""
-        records = self._store.shards[partition]
+        records = self._store.partitions[partition]
         if not self._store.residency.resident or len(records) > min(rows_max, PIECE_ROWS_MAX):
             return False
         if records:

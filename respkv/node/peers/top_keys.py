@@ -102,7 +102,7 @@ class TopKeys:
 
 
 def _user_of(scope: Scope) -> User | None:
-    return None if scope.rights is None else read_user(b"", scope.rights)
+    return None if scope.permissions is None else read_user(b"", scope.permissions)
 
 
 def _largest(found: list[tuple[bytes, Size]]) -> list[tuple[bytes, Size]]:

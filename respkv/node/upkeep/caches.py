@@ -146,7 +146,7 @@ class Caches:
         cluster = self._local.cluster
         spared = earlier_policies.spared_databases(cluster.config, format_in_use=cluster.ring.format)
         # A node that joins may get the config before the ring, which tells the format.
-        for database in spared if cluster.is_founded else ():
+        for database in spared if cluster.is_bootstrapped else ():
             if database not in self._warned_about:
                 self._warned_about.add(database)
                 self._turn.events.append(("warning", earlier_policies.warning_about(database)))
@@ -214,8 +214,8 @@ class Caches:
 
     def _led_in(self, databases: int) -> list[int]:
         """Return the partitions of some databases that this node leads, without the hidden ones of shards."""
-        layout, is_spread = self._local.store.layout, self._local.cluster.is_spread
-        unused = layout.together(0) if is_spread else range(layout.ring_size)
+        layout, is_distributed = self._local.store.layout, self._local.cluster.is_distributed
+        unused = layout.together(0) if is_distributed else range(layout.ring_size)
         led = [each for each in self._led if each < layout.shards_start and each not in unused]
         return [each for each in led if databases >> layout.database(each) & 1]
 
@@ -349,7 +349,7 @@ def _leaders_of_first_region(table: RouteTable) -> list[NodeId]:
     """Return the leader of each partition in the first live region, or nothing if that is the own one."""
     if table.is_first_region:
         return []
-    first = next(region for region in table.whole.regions if region in table.far_regions - table.away_regions)
+    first = next(region for region in table.whole.regions if region in table.far_regions - table.unreachable_regions)
     return [
         next((node for node in far if table.far_members[node] == first), near)
         for far, near in zip(table.far_leaders, table.first_live, strict=True)

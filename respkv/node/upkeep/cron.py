@@ -23,7 +23,7 @@ from respkv.leader.waking import Waking
 from respkv.metrics import NodeStatistics, SlowEvents
 from respkv.node.upkeep.change_streams import LATE_S, ChangeStreams
 from respkv.node.upkeep.refused_scripts import RefusedScripts
-from respkv.node.upkeep.table_survey import TableSurvey
+from respkv.node.upkeep.table_survey import StartupScan
 from respkv.search.cluster.indexing import Indexing
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
 from respkv.storage.store import Store
@@ -66,7 +66,7 @@ class Cron:
         statistics: NodeStatistics,
         waking: Waking,
         indexing: Indexing,
-        survey: TableSurvey,
+        startup_scan: StartupScan,
         change_streams: ChangeStreams,
         announce: Callable[[], None],
         is_redundant: Callable[[], bool],
@@ -92,7 +92,7 @@ class Cron:
         self._background = local.background
         self._waking = waking
         self._indexing = indexing
-        self._survey, self._change_streams = survey, change_streams
+        self._startup_scan, self._change_streams = startup_scan, change_streams
         self._announce = announce
         self._is_redundant = is_redundant
         self._coordinator = coordinator
@@ -179,7 +179,7 @@ class Cron:
         figures = self._indexing.info()
         self._publish_unless_empty(published.INDEXES_BUILDING, figures["indexes_building"])
         self._publish_unless_empty(published.INDEXES_LACKING, figures["indexes_lacking"])
-        self._publish_unless_empty(published.SURVEY, self._survey.percent_left())
+        self._publish_unless_empty(published.STARTUP_SCAN, self._startup_scan.percent_left())
         self._publish_unless_empty(published.MEMORY_FULL, 1 if self._store.elements.is_full else 0)
         is_exceeded = 0 < resident_bytes_max_of(self._settings, self._facts) < self._facts.get("rss_bytes", 0)
         self._publish_unless_empty(published.MEMORY_EXCEEDED, 1 if is_exceeded else 0)
@@ -189,7 +189,7 @@ class Cron:
         """Tell all nodes at once, so that a lifted `hold-format` refuses no further command."""
         of_links = unfinished_changes(self._settings, links_not_renewed=self._facts.get("links_not_renewed", 0))
         words = [of_links, published.HOLD if self._settings.hold_format else "", *self._cluster.unmet_consistency()]
-        if self._refused_scripts.are_recent(self._turn.now) and self._cluster.is_spread:
+        if self._refused_scripts.are_recent(self._turn.now) and self._cluster.is_distributed:
             words.append(published.CROSS_SLOT)
         if self._change_streams.stalled_s() >= LATE_S:
             words.append(published.SENDER_STOPPED)

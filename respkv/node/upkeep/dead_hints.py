@@ -70,7 +70,7 @@ class DeadHints:
         """Return whether an owner is unreachable. In another region, that means that its whole region is away."""
         table = self._local.table
         is_far = owner in table.far_members
-        return table.far_members[owner] in table.away_regions if is_far else owner not in table.reachable
+        return table.far_members[owner] in table.unreachable_regions if is_far else owner not in table.reachable
 
     def _give_up(self, owner: NodeId, keys: list[bytes]) -> None:
         local, store, hints, turn = self._local, self._local.store, self._local.hints, self._local.turn

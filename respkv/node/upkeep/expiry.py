@@ -337,7 +337,7 @@ class Expiry:
         """
         table = self._coordinator.table
         route = table.routes[partition]
-        if not route.is_linearizable and (table.away_regions or not table.is_first_region):
+        if not route.is_linearizable and (table.unreachable_regions or not table.is_first_region):
             return True
         if route.is_linearizable or (not table.sloppy and route.quorum.r + route.quorum.w > route.quorum.n):
             return False

@@ -25,7 +25,7 @@ SPARING_ROWS_PER_STEP: Final = 250
 """While there are clients. Such a step takes about a millisecond."""
 
 
-class TableSurvey:
+class StartupScan:
     """Surveys the unread partitions of the store."""
 
     def __init__(self, local: LocalNode, *, limit: RecordsLimit) -> None:
@@ -71,7 +71,9 @@ class TableSurvey:
             rows, next_hash = yield from local.rows.fetch_tables(partition, cursor, rows_max)
             # A flush may have ended the survey of this partition, or begun it again.
             if unread.get(partition) == cursor:
-                store_loading.survey(local.store, partition, rows, next_hash, memory_bytes_max=self._limit.bytes_max())
+                store_loading.startup_scan(
+                    local.store, partition, rows, next_hash, memory_bytes_max=self._limit.bytes_max()
+                )
                 self._rows_count += len(rows)
             if rows:
                 # The node is not ready before its first survey has ended.

@@ -257,7 +257,7 @@ class AntiEntropy:
             peer for peer, pair in pairs if peer not in usable or pair.compared_returns != self._returns.get(peer, 0)
         ]
         publish(published.UNCOMPARED, published.encode_or_all(uncompared) if self._table is not None else published.ALL)
-        publish(published.BEHIND, published.encode_away([peer for peer, pair in pairs if pair.is_behind]))
+        publish(published.BEHIND, published.encode_unreachable([peer for peer, pair in pairs if pair.is_behind]))
 
     def _new_pair(self, now: float) -> _Pair:
         due = now + self._rng.uniform(0.0, self._local.cluster.settings.anti_entropy_interval)

@@ -235,11 +235,11 @@ class Handoff:
         large: list[bytes] = []
         unsendable: list[bytes] = []
         size = 0
-        is_away = owner in self.set_aside or (owner in self._far_members and owner not in self.usable)
+        is_unreachable = owner in self.set_aside or (owner in self._far_members and owner not in self.usable)
         for key in keys:
             if size >= BATCH_BYTES_MAX:
                 break
-            is_moved = is_away or owner not in self._heirs(owner, key)
+            is_moved = is_unreachable or owner not in self._heirs(owner, key)
             if travels_in_pieces(self._store, key):
                 (moved if is_moved else large).append(key)
                 continue

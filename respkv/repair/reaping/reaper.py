@@ -226,7 +226,7 @@ class Reaper:
     def _find_unrest(self) -> str:
         members, me = self.members(), self._local.me
         if not self._local.live.usable().issuperset(members):
-            return "a region is away" if self._local.table.away_regions else "a node is away"
+            return "a region is away" if self._local.table.unreachable_regions else "a node is away"
         if self._local.replica.rebuilding or any(
             self._local.live.lacks_data(member) for member in members if member != me
         ):

@@ -93,7 +93,7 @@ class Cleanup:
         local = self._local
         epoch = local.cluster.ring.epoch
         self._look_at = local.turn.now + LOOK_S
-        if (local.replica.rebuilding and not local.cluster.has_old_copies) or not local.cluster.is_founded:
+        if (local.replica.rebuilding and not local.cluster.has_old_copies) or not local.cluster.is_bootstrapped:
             return
         store = local.store
         unplaced = range(store.layout.shards_start + local.cluster.ring.shards, store.layout.count)

@@ -87,7 +87,7 @@ class RingChanges:
         """When this node first saw the present ring."""
         self._moves: frozenset[Move] | None = None
         """The moves of the current ring, computed on first use."""
-        self._away_since: dict[NodeId, float] = {}
+        self._unreachable_since: dict[NodeId, float] = {}
         self._told: set[str] = set()
         """The messages already logged for this ring. Without a majority, the same change is retried every second."""
 
@@ -103,7 +103,7 @@ class RingChanges:
             self._epoch, self._since = ring.epoch, now
             self._told.clear()
             self._moves = None
-        if not local.cluster.is_founded:
+        if not local.cluster.is_bootstrapped:
             return
         if local.cluster.decides_changes():
             if problem := local.live.why_split():
@@ -179,8 +179,8 @@ class RingChanges:
         """Return whether a staying member is down, or still has leftover copies from an earlier change."""
         live = self._local.live.usable()
         staying = {member.node for member in ring.members if member.weight}
-        away = staying - live
-        for node in sorted(away):
+        unreachable = staying - live
+        for node in sorted(unreachable):
             self._tell(
                 "warning",
                 f"no partitions move while {node[:8]} is away. Start it, or ask `respkv status` what to do",
@@ -250,7 +250,7 @@ class RingChanges:
         local = self._local
         published = local.membership.application_value
         live = local.live.usable()
-        if ring.stage == BOTH and self._is_anyone_away(ring.newcomers - live):
+        if ring.stage == BOTH and self._is_anyone_unreachable(ring.newcomers - live):
             return COPY
         done = frozenset(node for node in live if is_done(published(node, MOVES), ring.epoch))
         if not ring.newcomers <= done:
@@ -267,10 +267,10 @@ class RingChanges:
         are_ready = holders & storing <= done and self._can_read(moving, done) and self._know_enough(moving, knowing)
         return BOTH + 1 if are_ready and self._have_given(giving, done) else None
 
-    def _is_anyone_away(self, away: frozenset[NodeId]) -> bool:
+    def _is_anyone_unreachable(self, unreachable: frozenset[NodeId]) -> bool:
         now = self._local.turn.now
-        self._away_since = {node: self._away_since.get(node, now) for node in away}
-        return any(now - since >= ABSENCE_MAX_S for since in self._away_since.values())
+        self._unreachable_since = {node: self._unreachable_since.get(node, now) for node in unreachable}
+        return any(now - since >= ABSENCE_MAX_S for since in self._unreachable_since.values())
 
     def _know_enough(self, moves: list[Move], knowing: frozenset[NodeId]) -> bool:
         """Return whether enough of the present replicas refuse reads that ignore the newcomers."""

@@ -22,7 +22,7 @@ from typing import Final
 import msgspec
 
 from respkv.background.local_node import LocalNode
-from respkv.cluster.published import AWAY, encode_away, reached_by
+from respkv.cluster.published import UNREACHABLE, encode_unreachable, reached_by
 from respkv.config.shared_config import marked_nodes, with_mark
 from respkv.errors import ClientError, Outcome, PeerProtocolError
 from respkv.ids import NodeId
@@ -48,7 +48,7 @@ class LastContacts(msgspec.Struct, array_like=True):
 
     wall_ms: int
     """When this node last reached a majority."""
-    away_s: dict[str, float]
+    unreachable_s: dict[str, float]
     """How long each unreachable member has been down."""
 
 
@@ -74,7 +74,7 @@ class Downtime:
         self._early_marks = early_marks
         self._local = local
         self._rebuild = rebuild
-        self._away_s: dict[NodeId, float] = {}
+        self._unreachable_s: dict[NodeId, float] = {}
         self._looked_at = self._local.turn.now
         self._save_at = 0.0
         self._is_marking = False
@@ -85,7 +85,7 @@ class Downtime:
             seen = _decode(content)
         except PeerProtocolError:
             return
-        self._away_s = dict(seen.away_s)
+        self._unreachable_s = dict(seen.unreachable_s)
         absent_s = (self._local.turn.wall_ms - seen.wall_ms) / 1000
         limit = self._local.cluster.settings.max_downtime
         if limit and absent_s > limit and self._local.cluster.members_count > 1 and not self._rebuild.needed:
@@ -99,29 +99,31 @@ class Downtime:
         step_s, self._looked_at = min(now - self._looked_at, STEP_MAX_S), now
         usable = self._local.live.usable()
         members = self._local.cluster.members
-        away = members - usable
-        self._local.membership.publish(AWAY, encode_away(away))
+        unreachable = members - usable
+        self._local.membership.publish(UNREACHABLE, encode_unreachable(unreachable))
         has_majority = self._local.live.has_majority()
         if self._rebuild.is_held or not (has_majority or self._local.is_with_its_region()):
             self._save_at = now
             return
         if has_majority:
-            away -= reached_by((usable & members) - {self._local.me}, away, membership=self._local.membership)
-            self._count(away, step_s)
+            unreachable -= reached_by(
+                (usable & members) - {self._local.me}, unreachable, membership=self._local.membership
+            )
+            self._count(unreachable, step_s)
         if now >= self._save_at:
             self._save_at = now + SAVE_S
-            self._local.turn.save(SEEN_FILE, _encode(LastContacts(self._local.turn.wall_ms, self._away_s)))
+            self._local.turn.save(SEEN_FILE, _encode(LastContacts(self._local.turn.wall_ms, self._unreachable_s)))
         if has_majority and min(usable) == self._local.me and not self._is_marking:
             self._mark_next()
 
-    def _count(self, away: set[NodeId], step_s: float) -> None:
+    def _count(self, unreachable: set[NodeId], step_s: float) -> None:
         leaving = {member.node for member in self._local.cluster.ring.members if not member.weight}
         displaced = self._local.membership.displaced()
-        absent = away - (self._cut_off() - leaving)
-        self._away_s = {member: self._away_s.get(member, 0.0) + step_s for member in absent}
+        absent = unreachable - (self._cut_off() - leaving)
+        self._unreachable_s = {member: self._unreachable_s.get(member, 0.0) + step_s for member in absent}
         self._local.live.lost = frozenset(
             member
-            for member, seconds in self._away_s.items()
+            for member, seconds in self._unreachable_s.items()
             if member in leaving and seconds >= (DISPLACED_S if member in displaced else LOST_S)
         )
 
@@ -140,7 +142,7 @@ class Downtime:
         assert self._local.live.has_majority()  # Rule 1.
         assert min(self._local.live.usable()) == self._local.me  # Rule 2.
         limit, marked = self._local.cluster.settings.max_downtime, marked_nodes(self._local.cluster.config)
-        for member, seconds in sorted(self._away_s.items()):
+        for member, seconds in sorted(self._unreachable_s.items()):
             if limit and seconds > limit and member not in marked and not self._rebuild.objection(member):
                 self._is_marking = True
                 text = f"node {member[:8]} has been away for longer than max-downtime"
@@ -149,17 +151,17 @@ class Downtime:
                 return
         # The live replicas are compared in the second half of `min-downtime`.
         early = self._early_marks
-        if self._have_been_away(share=0.5) and early.is_worthwhile() and not early.obstacle():
+        if self._have_been_unreachable(share=0.5) and early.is_worthwhile() and not early.obstacle():
             self._is_marking = True
             self._local.operations.start(self._mark_early(), on_done=self._marked)
 
-    def _have_been_away(self, *, share: float) -> bool:
+    def _have_been_unreachable(self, *, share: float) -> bool:
         """Return whether unmarked members are down, and all for longer than the fraction `share` of `min-downtime`."""
-        seconds = [self._away_s.get(member, 0.0) for member in self._early_marks.awaited()]
+        seconds = [self._unreachable_s.get(member, 0.0) for member in self._early_marks.awaited()]
         return bool(seconds) and min(seconds) > share * self._local.cluster.settings.min_downtime
 
     def _mark_early(self) -> Steps:
-        if not (yield from self._early_marks.prepare()) or not self._have_been_away(share=1.0):
+        if not (yield from self._early_marks.prepare()) or not self._have_been_unreachable(share=1.0):
             return b""
         member = self._early_marks.awaited()[0]
         text = f"the dead keys that are kept for node {member[:8]} exceed max-dead-keys-size and the size of its data"

@@ -88,7 +88,7 @@ class EarlyMarks:
         usable, members = local.live.usable(), local.cluster.members
         if not local.cluster.settings.max_downtime:
             return "max-downtime is 0"
-        if local.table.away_regions:
+        if local.table.unreachable_regions:
             return "a region is away"
         if not local.live.has_majority():
             return "half of the nodes or more are away"

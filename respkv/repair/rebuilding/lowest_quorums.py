@@ -109,7 +109,7 @@ class LowestQuorums:
     def follow_config(self) -> None:
         """Recompute the lowest configured W. Call this before any write uses a new ring or shared config."""
         cluster = self._local.cluster
-        if cluster.is_founded:
+        if cluster.is_bootstrapped:
             count = cluster.ring.regional(cluster.region).replica_count
             available = [number for number in range(DATABASES) if number not in cluster.ring.linearizable]
             self._configured = min(quorums_among(cluster.config, count, each).w for each in (None, *available))

@@ -258,9 +258,9 @@ class Rebuild:
         # One partition stands for all that have the same replicas.
         held = [some[0] for _, some in local.table.whole.groups if local.me in local.table.primaries(some[0])]
         is_dispensable = not self.objection(local.me, among=usable)
-        away = {node for partition in held for node in self._other_replicas(partition)} - usable
-        self._report_awaited(set() if is_dispensable else away)
-        if not self._has_lasted(is_met=is_dispensable or not away):
+        unreachable = {node for partition in held for node in self._other_replicas(partition)} - usable
+        self._report_awaited(set() if is_dispensable else unreachable)
+        if not self._has_lasted(is_met=is_dispensable or not unreachable):
             return
         if not is_dispensable and not all(map(self._takers, held)):
             self._is_outdated = False
@@ -269,8 +269,8 @@ class Rebuild:
         elif is_dispensable or self._lone_writes.is_all_handed_over(self._takers):
             local.operations.start(local.cluster.mark(local.me))
 
-    def _report_awaited(self, away: set[NodeId]) -> None:
-        down = {node for node in away if self._local.membership.state_of(node) is MemberState.DOWN}
+    def _report_awaited(self, unreachable: set[NodeId]) -> None:
+        down = {node for node in unreachable if self._local.membership.state_of(node) is MemberState.DOWN}
         if down - self._awaited:
             names = ", ".join(sorted(node[:8] for node in down))
             text = f"the rebuild waits for {names}. Start these nodes, or let them leave if they are lost for ever"
@@ -297,7 +297,7 @@ class Rebuild:
     def is_redundant(self) -> bool:
         """Return whether the other replicas that are up and complete have every acknowledged write of this node."""
         local = self._local
-        return local.cluster.is_founded and not self.objection(local.me, among=local.live.usable())
+        return local.cluster.is_bootstrapped and not self.objection(local.me, among=local.live.usable())
 
     def objection(self, member: NodeId, *, among: frozenset[NodeId] | None = None) -> str:
         """Return why a node must not be marked, or "".

@@ -97,7 +97,7 @@ class Catalog:
 
     def check_cluster(self) -> None:
         """Raise NoQuorumError if this node cannot know which indexes exist."""
-        if not (self._local.cluster.is_founded and self._local.cluster.config.settings):
+        if not (self._local.cluster.is_bootstrapped and self._local.cluster.config.settings):
             raise NoQuorumError(
                 "this node belongs to no cluster yet (RESPKV STATUS says why)", outcome=Outcome.NOTHING_DONE
             )

@@ -27,8 +27,8 @@ from xxhash import xxh3_64_hexdigest
 from respkv.backup.archive.bases import add_base, is_base_due
 from respkv.backup.archive.ownership import Ownership
 from respkv.backup.archive.retention import NodeClocks, Retention
-from respkv.backup.archive.shipping import Place, SecondWriterError, Shipper, StateNoted, give_up_chain, saved_progress
-from respkv.backup.archive.storage import Storage, StorageAwayError, StorageFullError
+from respkv.backup.archive.shipping import Place, SecondWriterError, StateNoted, Uploader, give_up_chain, saved_progress
+from respkv.backup.archive.storage import Storage, StorageFullError, StorageUnreachableError
 from respkv.backup.archive.urls import open_storage
 from respkv.engine.archiving import Report, Role
 from respkv.errors import DamageError, StorageError
@@ -73,8 +73,8 @@ class _Process:
         self._is_ending, self._is_answered = threading.Event(), threading.Event()
         self._may_write = self._is_hurried = False
         self._role = Role.UNKNOWN
-        self._problems: dict[str, StorageAwayError | None] = {"log": None, "bases": None}
-        self._shipper: Shipper | None = None
+        self._problems: dict[str, StorageUnreachableError | None] = {"log": None, "bases": None}
+        self._uploader: Uploader | None = None
         threading.Thread(target=self._watch_node, daemon=True).start()
 
     def _watch_node(self) -> None:
@@ -88,13 +88,13 @@ class _Process:
         os._exit(1)
 
     def _report(self, *, wants_state: bool = False, asks: bool = False) -> None:
-        shipper = self._shipper
+        uploader = self._uploader
         problem = str(self._problems["log"] or self._problems["bases"] or "")[:PROBLEM_LEN_MAX]
-        progress = shipper.progress if shipper else saved_progress(self._directory, self._place)
-        is_own = shipper is not None or (bool(problem) and self._role in {Role.UNKNOWN, Role.ORIGINAL})
+        progress = uploader.progress if uploader else saved_progress(self._directory, self._place)
+        is_own = uploader is not None or (bool(problem) and self._role in {Role.UNKNOWN, Role.ORIGINAL})
         reaches_ms = progress.clocks.wall_ms if progress and progress.has_base and is_own else 0
         url_digest = xxh3_64_hexdigest(os.fsencode(self._place.url.rstrip("/")))
-        bases = shipper.index.bases if shipper and reaches_ms and not shipper.was_index_missing else []
+        bases = uploader.index.bases if uploader and reaches_ms and not uploader.was_index_missing else []
         starts_ms = bases[0].clocks.wall_ms if bases else 0
         report = Report(reaches_ms, problem, wants_state, self._role, url_digest, asks, starts_ms)
         with suppress(OSError):
@@ -115,7 +115,7 @@ class _Process:
         try:
             work()
             self._problems[part] = None
-        except StorageAwayError as error:
+        except StorageUnreachableError as error:
             self._problems[part] = error.with_traceback(None)
         except SecondWriterError as error:
             _end(str(error))
@@ -141,11 +141,11 @@ class _Process:
             return ownership, Retention(storage, self._place, retention_s=self._retention_s, clocks=_clocks)
 
         self._retry(lambda: self._start(*parts()))
-        assert self._shipper is not None
-        threading.Thread(target=self._keep_bases, args=[self._shipper, parts()[1]], daemon=True).start()
+        assert self._uploader is not None
+        threading.Thread(target=self._keep_bases, args=[self._uploader, parts()[1]], daemon=True).start()
         while True:
             is_last, began = self._is_ending.is_set(), time.monotonic()
-            self._try("log", partial(self._ship, self._shipper))
+            self._try("log", partial(self._upload, self._uploader))
             if is_last:
                 os._exit(0)
             while not self._is_ending.wait(HURRIED_S) and time.monotonic() < began + INTERVAL_S:
@@ -156,75 +156,75 @@ class _Process:
         """Continue or begin a chain, if this directory may write to the archive."""
         self._role = ownership.look(time.monotonic())
         if self._role is Role.RIVAL:
-            raise StorageAwayError(HAS_RIVAL)
+            raise StorageUnreachableError(HAS_RIVAL)
         if not self._ask_node():
-            raise StorageAwayError(IS_COPY if self._role is Role.COPY else AMONG_COPIES)
+            raise StorageUnreachableError(IS_COPY if self._role is Role.COPY else AMONG_COPIES)
         if self._role is Role.COPY and not ownership.take_over():
-            raise StorageAwayError(AWAITS_SILENCE)
+            raise StorageUnreachableError(AWAITS_SILENCE)
         try:
-            shipper = Shipper(ownership.storage, self._directory, self._place, retention_s=self._retention_s)
+            uploader = Uploader(ownership.storage, self._directory, self._place, retention_s=self._retention_s)
         except StorageFullError:
             retention.make_room(None)
             raise
         # An empty listing may have come from a proxy. The next one has to show the chain that was just begun.
         if self._role is Role.NEW and ownership.look(time.monotonic()) in {Role.COPY, Role.RIVAL}:
-            raise StorageAwayError(IS_COPY)
-        self._role, self._shipper = Role.ORIGINAL, shipper
+            raise StorageUnreachableError(IS_COPY)
+        self._role, self._uploader = Role.ORIGINAL, uploader
 
-    def _ship(self, shipper: Shipper) -> None:
+    def _upload(self, uploader: Uploader) -> None:
         if not self._ask_node():
-            raise StorageAwayError(AMONG_COPIES)
-        shipper.ship(self._report)
+            raise StorageUnreachableError(AMONG_COPIES)
+        uploader.upload(self._report)
 
-    def _keep_bases(self, shipper: Shipper, retention: Retention) -> None:
+    def _keep_bases(self, uploader: Uploader, retention: Retention) -> None:
         check_at, retry_s = 0.0, 0.0
         while not self._is_ending.is_set():
-            progress = shipper.progress
-            is_due = is_base_due(shipper.index, position=progress.position, wall_ms=progress.clocks.wall_ms)
+            progress = uploader.progress
+            is_due = is_base_due(uploader.index, position=progress.position, wall_ms=progress.clocks.wall_ms)
             if self._may_write and (is_due or any(self._problems.values()) or time.monotonic() > check_at):
                 check_at = time.monotonic() + CHECK_S
-                self._try("bases", partial(self._look_after, shipper, retention, is_due=is_due))
+                self._try("bases", partial(self._look_after, uploader, retention, is_due=is_due))
             retry_s = min(retry_s + INTERVAL_S, RETRY_MAX_S) if any(self._problems.values()) else 0
-            retry_at, is_shipped = time.monotonic() + retry_s, not self._problems["log"]
+            retry_at, is_uploaded = time.monotonic() + retry_s, not self._problems["log"]
             time.sleep(HURRIED_S * 4)
-            while time.monotonic() < retry_at and (is_shipped or self._problems["log"]):
+            while time.monotonic() < retry_at and (is_uploaded or self._problems["log"]):
                 time.sleep(HURRIED_S * 4)
 
-    def _look_after(self, shipper: Shipper, retention: Retention, *, is_due: bool) -> None:
+    def _look_after(self, uploader: Uploader, retention: Retention, *, is_due: bool) -> None:
         """Check the chain, add a base if one is due, and delete what is too old."""
         try:
-            shipper.check()
+            uploader.check()
             self._check_log()
-            if is_due or shipper.was_index_missing:
-                add_base(shipper, wait_for_state=partial(self._wait_for_state, shipper))
+            if is_due or uploader.was_index_missing:
+                add_base(uploader, wait_for_state=partial(self._wait_for_state, uploader))
             elif not self._problems["bases"]:
                 return
         except DamageError:
             raise
-        except (StorageAwayError, StorageError, OSError) as error:
+        except (StorageUnreachableError, StorageError, OSError) as error:
             # Not every storage says that it is full when it is.
             if self._may_write and isinstance(error, StorageFullError):
-                retention.make_room(shipper)
+                retention.make_room(uploader)
             elif self._may_write:
-                retention.delete_old(shipper)
-            raise StorageAwayError(str(error)) from None
-        retention.delete_old(shipper)
+                retention.delete_old(uploader)
+            raise StorageUnreachableError(str(error)) from None
+        retention.delete_old(uploader)
 
     def _check_log(self) -> None:
         """A base cannot be completed while the log is not shipped."""
         if problem := self._problems["log"]:
             raise type(problem)(str(problem))
 
-    def _wait_for_state(self, shipper: Shipper, position: int) -> StateNoted:
+    def _wait_for_state(self, uploader: Uploader, position: int) -> StateNoted:
         self._is_hurried = True
         try:
             self._report(wants_state=True)
-            while shipper.state_noted.start < position:
+            while uploader.state_noted.start < position:
                 self._check_log()
                 time.sleep(HURRIED_S / 5)
         finally:
             self._is_hurried = False
-        return shipper.state_noted
+        return uploader.state_noted
 
 
 def _clocks() -> NodeClocks:

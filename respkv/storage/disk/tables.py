@@ -7,7 +7,7 @@ These properties of rocksdict 0.3.29 were measured, or read in its source. They 
 
 - Only `get` with a list, `flush`, `compact_range` and `close` release the GIL. So `get_many`, `end_buffer`, `write_out`
   and `compact` belong in a thread. For any other call a thread does not help.
-- `write`, `purge_below` and scans hold the GIL while they work. The event loop calls them, in batches of far less than
+- `write`, `delete_below` and scans hold the GIL while they work. The event loop calls them, in batches of far less than
   a millisecond. Properties and `live_files` only read memory.
 - `set_options` holds the GIL through three syncs, so the options of open tables must not be changed.
 - `key_may_exist` looks only into the write buffers, the filters and the block cache, so it never waits for the disk.
@@ -265,10 +265,10 @@ class Tables:
         for key, record in self._walk(_PARTITION.pack(first), end=_PARTITION.pack(end)):
             yield (key[0] << 8) | key[1], key[_PREFIX_BYTES:], record
 
-    def purge_ranges(self, stamp: bytes, partitions: range) -> list[range] | None:
+    def delete_ranges(self, stamp: bytes, partitions: range) -> list[range] | None:
         """Delete those of the partitions that have only rows below `stamp` and no roots, without reading them.
 
-        Returns the other partitions, which need `purge_below`, or None if RocksDB is stalling writes. A range
+        Returns the other partitions, which need `delete_below`, or None if RocksDB is stalling writes. A range
         tombstone hides only the rows that were written before it.
         """
         whole, left = self._bounds.split(partitions, stamp)
@@ -287,7 +287,7 @@ class Tables:
                 self._deletions.range_bytes += file["size"]
         return left
 
-    def purge_below(
+    def delete_below(
         self,
         stamp: bytes,
         partitions: range,

@@ -113,13 +113,13 @@ class History:
     def stop(self, *nodes, is_orderly=True):
         for node in nodes or self.nodes:
             if is_orderly:
-                self.ship(node)
+                self.upload(node)
             node.is_up = False
 
     def start(self, *nodes):
         for node in nodes or self.nodes:
             if not node.is_up:
-                self.ship(node)
+                self.upload(node)
                 node.is_up = node.is_starting = True
 
     def flush(self):
@@ -140,15 +140,15 @@ class History:
             self.world.notes.append(node.unshipped[-1])
             node.is_starting = False
             if not node.chain.bases or rng.random() < 0.02:
-                self.ship(node)
+                self.upload(node)
                 node.chain.bases.append(Base(clocks, node.position, {}, [], 0))
             elif len(node.unshipped) >= 6:
-                self.ship(node)
+                self.upload(node)
             elif rng.random() < 0.02:
                 # The storage has taken the piece, but its reply is lost.
                 self._store(node)
 
-    def ship(self, node):
+    def upload(self, node):
         self._store(node)
         node.unshipped, node.shipped = [], node.position
 

@@ -10,7 +10,7 @@ import msgspec
 from respkv.backup.archive.bases import add_base
 from respkv.backup.archive.choice import Request
 from respkv.backup.archive.retention import NodeClocks, Retention
-from respkv.backup.archive.shipping import Place, Shipper
+from respkv.backup.archive.shipping import Place, Uploader
 from respkv.backup.archive.storage import Folder
 from respkv.backup.archived import Archived
 from respkv.cli.copy_commands import TERMINAL
@@ -68,7 +68,7 @@ class Disk:
         self.note(at, (LOG_WRITES, msgspec.msgpack.encode([b"%d" % at, record])), is_synced=is_synced)
 
     def connect(self):
-        self.shipper = Shipper(self.storage, self.directory, self.place, retention_s=RETENTION_S)
+        self.uploader = Uploader(self.storage, self.directory, self.place, retention_s=RETENTION_S)
 
     def retention(self, clocks=lambda: NodeClocks(time.monotonic(), time.time_ns() / 1e9), *, seconds=RETENTION_S):
         return Retention(self.storage, self.place, retention_s=seconds, clocks=clocks)
@@ -76,17 +76,17 @@ class Disk:
     def add_base(self, at):
         def wait_for_state(_):
             self.note(at, state_note(self.state))
-            self.shipper.ship()
-            return self.shipper.state_noted
+            self.uploader.upload()
+            return self.uploader.state_noted
 
-        add_base(self.shipper, wait_for_state=wait_for_state)
+        add_base(self.uploader, wait_for_state=wait_for_state)
 
-    def ship(self, at):
+    def upload(self, at):
         self.note(at)
-        self.shipper.ship()
+        self.uploader.upload()
 
     def objects(self, part):
-        return sorted((self.directory.parent / "archive" / self.shipper.chain).glob(part))
+        return sorted((self.directory.parent / "archive" / self.uploader.chain).glob(part))
 
 
 def disks(folder, count):

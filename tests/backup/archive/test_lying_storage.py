@@ -14,7 +14,7 @@ from respkv.backup.archive.choice import Request
 from respkv.backup.archive.ownership import Ownership
 from respkv.backup.archive.retention import NodeClocks
 from respkv.backup.archive.shipping import give_up_chain
-from respkv.backup.archive.storage import MissingError, StorageAwayError, StorageFullError
+from respkv.backup.archive.storage import MissingError, StorageFullError, StorageUnreachableError
 from respkv.backup.archived import Archived
 from respkv.cli.copy_commands import TERMINAL
 from respkv.engine.archiving import Role
@@ -52,9 +52,9 @@ class Node:
         self.keys.append(self.now_s * 1000)
         self.disk.write(self.keys[-1], size=size)
 
-    def ship(self):
+    def upload(self):
         self.now_s += 1
-        self.disk.ship(self.now_s * 1000)
+        self.disk.upload(self.now_s * 1000)
 
     def add_base(self):
         self.now_s += 1
@@ -72,7 +72,7 @@ def test_no_answer_of_a_proxy_makes_an_object_missing_or_damaged(s3, lie):
     storage = bucket.Bucket(URL)
     storage.put("a/index", b"content")
     s3.lie = lambda kind: lie if kind == "GET" else None
-    with pytest.raises(StorageAwayError):
+    with pytest.raises(StorageUnreachableError):
         storage.get("a/index")
 
 
@@ -88,7 +88,7 @@ def test_an_object_is_missing_or_damaged_if_the_listing_agrees(s3):
 @pytest.mark.parametrize("lie", REPLACEMENTS)
 def test_no_answer_of_a_proxy_makes_an_object_stored(s3, lie):
     s3.lie = lambda _: lie
-    with pytest.raises(StorageAwayError):
+    with pytest.raises(StorageUnreachableError):
         bucket.Bucket(URL).put("a/index", b"content")
 
 
@@ -97,19 +97,19 @@ def test_no_answer_of_a_proxy_makes_an_object_stored(s3, lie):
 def test_every_second_of_the_retention_is_restored_after_the_storage_has_lied(s3, disk, seed):
     """Only StorageAwayError is caught: a DamageError would end the chain."""
     rng, node = random.Random(seed), Node(disk, s3)
-    chain, s3.has_md5 = disk.shipper.chain, seed % 2 == 0
+    chain, s3.has_md5 = disk.uploader.chain, seed % 2 == 0
 
     def restart():
         assert Ownership(disk.storage, disk.directory, disk.place).look(0) in {Role.ORIGINAL, Role.NEW}
         node.restart()
 
     steps = [
-        node.ship,
-        node.ship,
+        node.upload,
+        node.upload,
         node.add_base,
         restart,
-        lambda: disk.shipper.check(),  # noqa: PLW0108 - a restart replaces the shipper
-        lambda: node.retention.delete_old(disk.shipper),
+        lambda: disk.uploader.check(),  # noqa: PLW0108 - a restart replaces the shipper
+        lambda: node.retention.delete_old(disk.uploader),
     ]
     for _ in range(12):
         lies, share = rng.sample(LIES, rng.choice([1, 3])), rng.choice([0, 0.2, 0.5, 1])
@@ -117,12 +117,12 @@ def test_every_second_of_the_retention_is_restored_after_the_storage_has_lied(s3
         s3.lie = lambda _: answers.choice(lies) if answers.random() < share else None  # noqa: B023
         for _ in range(8):
             node.write(seconds=rng.choice([1, 3]))
-            with suppress(StorageAwayError):
+            with suppress(StorageUnreachableError):
                 rng.choice(steps)()
     s3.lie = lambda _: None
-    node.ship()
-    disk.shipper.check()
-    assert disk.shipper.chain == chain
+    node.upload()
+    disk.uploader.check()
+    assert disk.uploader.chain == chain
     recent = [key for key in node.keys if key >= (node.now_s - RETENTION_S) * 1000]
     node.check_keys(recent[0], rng.choice(recent), recent[-1])
 
@@ -133,15 +133,15 @@ def test_a_wrong_listing_does_not_delete_the_chain_of_a_running_node(s3, three, 
     own, other = Node(three[0], s3), Node(three[1], s3)
     for _ in range(4):
         other.write(seconds=RETENTION_S)
-        other.ship()
+        other.upload()
     own.now_s = other.now_s
-    own.ship()
+    own.upload()
     before = set(s3.objects)
     for wrong in range(12):
         answers = iter([None] * wrong + [lie])
         s3.lie = lambda kind: next(answers, None) if kind == "LIST" else None  # noqa: B023
-        with suppress(StorageAwayError):
-            own.retention.delete_old(own.disk.shipper)
+        with suppress(StorageUnreachableError):
+            own.retention.delete_old(own.disk.uploader)
         assert set(s3.objects) == before
 
 
@@ -151,11 +151,11 @@ def fill(s3, node, *, bases_count):
         node.add_base()
         for _ in range(20):
             node.write(seconds=0, size=50)
-            node.ship()
+            node.upload()
     s3.quota_bytes = s3.size_bytes()
     node.write()
     with pytest.raises(StorageFullError):
-        node.ship()
+        node.upload()
 
 
 @pytest.mark.slow
@@ -163,15 +163,15 @@ def fill(s3, node, *, bases_count):
 def test_a_full_bucket_gets_room_and_the_log_that_has_waited(s3, disk, remedy):
     node = Node(disk, s3)
     fill(s3, node, bases_count=2)
-    node.retention.make_room(disk.shipper)
+    node.retention.make_room(disk.uploader)
     assert s3.size_bytes() == s3.quota_bytes
     if remedy == "wait":
         node.now_s += RETENTION_S - 10
     else:
         node.restart(retention_s=10)
-    node.retention.make_room(disk.shipper)
-    node.ship()
-    assert len(disk.shipper.index.bases) == 1
+    node.retention.make_room(disk.uploader)
+    node.upload()
+    assert len(disk.uploader.index.bases) == 1
     node.check_keys(node.keys[-1])
 
 
@@ -191,17 +191,17 @@ def test_a_bucket_that_has_no_room_for_a_new_chain_loses_what_is_due_in_the_old_
 def test_a_bucket_that_is_full_of_the_log_behind_the_newest_base_keeps_that_base_and_gets_a_new_chain(s3, disk):
     node = Node(disk, s3)
     fill(s3, node, bases_count=1)
-    base_ms = disk.shipper.index.bases[-1].clocks.wall_ms
-    node.retention.make_room(disk.shipper)
+    base_ms = disk.uploader.index.bases[-1].clocks.wall_ms
+    node.retention.make_room(disk.uploader)
     node.now_s += RETENTION_S
-    node.retention.make_room(disk.shipper)
+    node.retention.make_room(disk.uploader)
     with pytest.raises(DamageError, match="full for longer than archive-retention"):
-        node.retention.make_room(disk.shipper)
+        node.retention.make_room(disk.uploader)
     node.check_keys(base_ms)
     node.restart()
     node.add_base()
     node.write()
-    node.ship()
+    node.upload()
     node.check_keys(node.keys[-1])
 
 
@@ -210,23 +210,23 @@ def test_the_log_of_a_chain_without_a_base_makes_room_for_the_first_one(s3, disk
     node = Node(disk, s3)
     give_up_chain(disk.directory)
     node.restart()
-    node.ship()
+    node.upload()
     fill(s3, node, bases_count=0)
-    node.retention.make_room(disk.shipper)
-    assert not [name for name in s3.objects if f"{disk.shipper.chain}/log" in name]
+    node.retention.make_room(disk.uploader)
+    assert not [name for name in s3.objects if f"{disk.uploader.chain}/log" in name]
 
 
 def test_a_folder_that_was_emptied_gets_a_new_base_in_the_same_chain(disk, tmp_path):
     disk.write(20)
-    disk.ship(21)
+    disk.upload(21)
     shutil.rmtree(tmp_path / "archive" / CLUSTER)
     disk.write(30)
-    disk.shipper.check()
+    disk.uploader.check()
     disk.connect()
-    assert disk.shipper.was_index_missing
+    assert disk.uploader.was_index_missing
     disk.add_base(40)
-    disk.ship(50)
-    assert (keys_at(tmp_path, None), disk.shipper.was_index_missing) == ([20, 30], False)
+    disk.upload(50)
+    assert (keys_at(tmp_path, None), disk.uploader.was_index_missing) == ([20, 30], False)
 
 
 @pytest.mark.slow
@@ -234,12 +234,12 @@ def test_a_bucket_that_its_newest_base_has_filled_loses_the_older_one_when_that_
     node = Node(disk, s3)
     for _ in range(20):
         node.write(size=50)
-        node.ship()
+        node.upload()
     node.add_base()
     fill(s3, node, bases_count=0)
-    node.retention.make_room(disk.shipper)
+    node.retention.make_room(disk.uploader)
     assert s3.size_bytes() == s3.quota_bytes
     node.now_s += RETENTION_S
-    node.retention.make_room(disk.shipper)
-    node.ship()
+    node.retention.make_room(disk.uploader)
+    node.upload()
     node.check_keys(node.keys[-1])

@@ -11,7 +11,7 @@ import pytest
 from respkv.backup.archive.claims import Claims
 from respkv.backup.archive.ownership import SILENCE_S, Ownership
 from respkv.backup.archive.shipping import SecondWriterError, give_up_chain
-from respkv.backup.archive.storage import Folder, StorageAwayError
+from respkv.backup.archive.storage import Folder, StorageUnreachableError
 from respkv.engine.archiving import Role
 from respkv.storage.disk.files import write_atomic
 from respkv.storage.disk.holds import ARCHIVE_CLAIMS
@@ -44,7 +44,7 @@ def role_of(disk):
 
 def as_of_earlier_release(disk):
     (path,) = disk.directory.glob("holds/*/progress")
-    write_atomic(path, msgspec.msgpack.encode(msgspec.structs.replace(disk.shipper.progress, is_claimed=False)))
+    write_atomic(path, msgspec.msgpack.encode(msgspec.structs.replace(disk.uploader.progress, is_claimed=False)))
     path.with_name("index").unlink()
     (disk.directory / ARCHIVE_CLAIMS).unlink()
 
@@ -65,13 +65,13 @@ def test_a_snapshot_is_a_copy_once_the_original_has_written_more(disk, snapshot_
     snapshot = snapshot_of(disk)
     assert role_of(disk) is Role.ORIGINAL
     disk.connect()
-    disk.ship(20) if original == "goes on" else begin_new_chain(disk, 20)
+    disk.upload(20) if original == "goes on" else begin_new_chain(disk, 20)
     assert (role_of(disk), role_of(snapshot)) == (Role.ORIGINAL, Role.COPY)
 
 
 def test_a_snapshot_stays_a_copy_without_its_hold_and_after_it_has_had_another_archive(disk, snapshot_of, tmp_path):
     snapshot = snapshot_of(disk)
-    disk.ship(20)
+    disk.upload(20)
     give_up_chain(snapshot.directory)
     assert role_of(snapshot) is Role.COPY
     snapshot.storage = Folder(tmp_path / "trial")
@@ -88,15 +88,15 @@ def test_a_copy_takes_over_only_when_the_original_is_silent_and_then_the_origina
     snapshot = snapshot_of(disk)
     ownership = ownership_of(snapshot)
     disk.write(20)
-    disk.ship(21)
+    disk.upload(21)
     assert (ownership.look(0), ownership.take_over()) == (Role.COPY, False)
-    disk.ship(22)
+    disk.upload(22)
     assert (ownership.look(SILENCE_S), ownership.take_over()) == (Role.RIVAL, False)
     assert (ownership.look(2 * SILENCE_S), ownership.take_over()) == (Role.COPY, True)
     snapshot.connect()
     snapshot.add_base(30)
     snapshot.write(40)
-    snapshot.ship(41)
+    snapshot.upload(41)
     assert (keys_at(tmp_path, 21), keys_at(tmp_path, 40)) == ([20], [40])
     assert (role_of(snapshot), role_of(disk)) == (Role.ORIGINAL, Role.COPY)
 
@@ -108,8 +108,8 @@ def test_a_moved_directory_continues_its_chain_with_the_log_that_has_waited(disk
     ownership = ownership_of(moved)
     assert (ownership.look(0), ownership.look(SILENCE_S), ownership.take_over()) == (Role.COPY, Role.COPY, True)
     moved.connect()
-    moved.ship(20)
-    assert (moved.shipper.chain, keys_at(tmp_path, 12)) == (disk.shipper.chain, [12])
+    moved.upload(20)
+    assert (moved.uploader.chain, keys_at(tmp_path, 12)) == (disk.uploader.chain, [12])
 
 
 def test_two_snapshots_that_start_together_both_stop(disk, snapshot_of):
@@ -119,17 +119,17 @@ def test_two_snapshots_that_start_together_both_stop(disk, snapshot_of):
     for at in (20, 30):
         for size, twin in enumerate(twins):
             twin.write(at, size=size)
-            twin.shipper.ship()
+            twin.uploader.upload()
     for twin in twins:
         with pytest.raises(SecondWriterError):
-            twin.shipper.check()
+            twin.uploader.check()
         assert role_of(twin) is Role.COPY
 
 
 @pytest.mark.parametrize("method", ["folders", "names"])
 def test_an_empty_listing_does_not_make_a_copy_the_original(disk, snapshot_of, monkeypatch, method):
     snapshot = snapshot_of(disk)
-    disk.ship(20)
+    disk.upload(20)
     monkeypatch.setattr(Folder, method, lambda *_: [])
-    with pytest.raises(StorageAwayError, match="listing of the archive lacks"):
+    with pytest.raises(StorageUnreachableError, match="listing of the archive lacks"):
         role_of(snapshot)

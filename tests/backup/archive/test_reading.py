@@ -37,7 +37,7 @@ def play(disks, times):
     for at in times:
         for each in disks:
             each.write(at)
-            each.shipper.ship()
+            each.uploader.upload()
 
 
 @pytest.mark.slow
@@ -60,8 +60,8 @@ def test_latest_is_the_last_moment_with_all_acknowledged_writes(three, tmp_path)
     assert (keys_in(latest), latest.faults) == ([100, 200], [RAGGED])
     play(three[1:], [9000, 9100])
     # The last node of a cluster that is stopped one by one logs no writes.
-    three[1].ship(9200)
-    three[2].ship(20000)
+    three[1].upload(9200)
+    three[2].upload(20000)
     latest = moment_of(tmp_path, None)
     assert (keys_in(latest), latest.faults) == ([100, 200, 300, 9000, 9100], [])
     assert "made without node 11111111" in latest.warnings[-1]
@@ -74,12 +74,12 @@ def test_latest_is_the_last_moment_with_all_acknowledged_writes(three, tmp_path)
 
 def test_a_node_whose_chain_has_ended_counts_again_once_its_next_start_continues_it(three, tmp_path):
     three[0].write(50)
-    three[0].shipper.ship()
+    three[0].uploader.upload()
     play(three[1:], [100, 200])
     assert keys_at(tmp_path, 150) == [100]
     three[0].start(300)
     three[0].connect()
-    three[0].shipper.ship()
+    three[0].uploader.upload()
     assert keys_at(tmp_path, 150) == [50, 100]
 
 
@@ -106,7 +106,7 @@ def test_a_fault_is_named_and_the_other_nodes_stand_in(three, tmp_path, capsys, 
     apply(path, other)
     for options in (["--verify"], ["--rdb", tmp_path / "dump.rdb"]):
         assert respkv("archive", tmp_path / "archive", *options) == 1
-        lines = [line for line in capsys.readouterr().out.splitlines() if three[0].shipper.chain in line]
+        lines = [line for line in capsys.readouterr().out.splitlines() if three[0].uploader.chain in line]
         assert [line for line in lines if word in line and (path.name in line or "pieces from position" in line)]
     assert keys_in(moment_of(tmp_path, 250)) == [100, 200]
 
@@ -135,7 +135,7 @@ def test_a_stray_file_a_node_without_archive_and_a_later_format_are_named(three,
     assert "the archive of node 11111111 is missing" in faults()
     with monkeypatch.context() as patch:
         patch.setattr(layout, "FORMAT", layout.FORMAT + 1)
-        three[1].shipper.change_index(lambda index: index)
+        three[1].uploader.change_index(lambda index: index)
     assert f"has format {layout.FORMAT + 1} of archives" in faults()
 
 
@@ -185,7 +185,7 @@ def test_latest_is_refused_while_a_new_chain_has_later_writes_but_no_moment_yet(
     disk.connect()
     disk.add_base(400)
     assert moment_of(tmp_path, None) is None
-    disk.ship(500)
+    disk.upload(500)
     assert keys_at(tmp_path, None) == [100, 200, 300]
 
 
@@ -256,9 +256,9 @@ def test_the_chain_of_a_copy_is_noticed_also_after_the_original_has_ended(disk, 
     copy.connect()
     copy.add_base(250)
     play([copy], [350, 450, 550, 650])
-    disk.ship(410)
-    copy.ship(660)
-    ids = [each.shipper.chain.rpartition("/")[2][:8] for each in (disk, copy)]
+    disk.upload(410)
+    copy.upload(660)
+    ids = [each.uploader.chain.rpartition("/")[2][:8] for each in (disk, copy)]
     for options in (["--verify"], [], ["--conf"], ["--conf", "--at", show_time(500)], ["--chains", ",".join(ids)]):
         code, said = said_by(capsys, tmp_path, *options)
         assert (code, [f"chain {each}: " in said for each in ids]) == (1, [True, True])
@@ -280,7 +280,7 @@ def test_what_a_node_and_its_copy_have_written_into_one_chain_is_never_restored(
     play([disk], [800, 900])
     assert "a copy of it have both written" in said_by(capsys, tmp_path, "--verify", "--max-age", 0)[1]
     assert [keys_at(tmp_path, at) for at in (50, 320, None)] == [None] * 3
-    chosen = "--chains", disk.shipper.chain.rpartition("/")[2]
+    chosen = "--chains", disk.uploader.chain.rpartition("/")[2]
     assert [saved_by(capsys, tmp_path, *chosen, "--at", show_time(at))[0] for at in (50, 320, 750)] == [0, 1, 0]
     assert "7 keys saved" in saved_by(capsys, tmp_path, *chosen)[1]
 
@@ -288,8 +288,8 @@ def test_what_a_node_and_its_copy_have_written_into_one_chain_is_never_restored(
 @pytest.mark.slow
 def test_a_listing_holds_little_memory_for_each_piece(disk, tmp_path):
     count = 28_800
-    disk.ship(20)
-    end = disk.shipper.progress.position
+    disk.upload(20)
+    end = disk.uploader.progress.position
 
     class Day(Folder):
         def names(self, folder, after=""):
@@ -320,10 +320,10 @@ def test_the_ends_of_a_stretch_can_be_restored_as_they_are_shown(three, tmp_path
 
 def test_verify_finds_a_record_that_was_damaged_before_a_base_took_it(disk, tmp_path, capsys):
     disk.write(20, size=100)
-    disk.shipper.ship()
+    disk.uploader.upload()
     flip(segment := last_segment(disk.directory / "log"), segment.stat().st_size - 50)
     disk.add_base(30)
-    disk.ship(40)
+    disk.upload(40)
     assert respkv("archive", tmp_path / "archive", "--verify") == 1
     assert "fails its checksum" in capsys.readouterr().out
 
@@ -366,7 +366,7 @@ def test_an_empty_time_is_not_the_latest_one(disk, tmp_path, capsys):
 def test_a_process_that_has_loaded_no_commands_prints_the_categories_of_a_user(disk, tmp_path):
     config = shared_config.founding_config(Settings(), {"reader": b"on nopass ~* -@all +@read"})
     disk.note(20, state_note(replace(disk.state, config=shared_config.encode(config))))
-    disk.ship(30)
+    disk.upload(30)
     command = [sys.executable, "-m", "respkv", "archive", tmp_path / "archive", "--conf"]
     line = subprocess.run(command, check=True, capture_output=True, text=True).stdout.splitlines()[-1]
     assert line.startswith("user reader on ")

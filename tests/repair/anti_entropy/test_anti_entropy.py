@@ -307,7 +307,7 @@ def test_hashes_that_look_like_an_error_are_not_taken_for_one() -> None:
         node.store.update_trees(node.store.tree_changes.count())
         if node.local.packed_roots([partition]).startswith(b"-"):
             break
-    keys = list(node.store.shards[partition])
+    keys = list(node.store.partitions[partition])
     first = min((0, 1, 2), key=lambda index: scene.process(index).me)
     lose(scene.node(first), *map(bytes.decode, keys))
     repair(scene, 0, f"PARTITION {partition}")

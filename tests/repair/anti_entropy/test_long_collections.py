@@ -53,14 +53,14 @@ def test_few_long_elements_reach_a_replica_that_was_away(nodes: int, directives:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("_short_frames")
-@pytest.mark.parametrize("away", [0, 1], ids=["leader", "other replica"])
-def test_a_command_repairs_few_long_elements(away: int) -> None:
+@pytest.mark.parametrize("unreachable", [0, 1], ids=["leader", "other replica"])
+def test_a_command_repairs_few_long_elements(unreachable: int) -> None:
     scene = Scene(directives={**QUIET, "max-hints-size": "1", "read-quorum": "quorum"})
     key = scene.key_of(primary=0)
-    scene.process(away).kill()
+    scene.process(unreachable).kill()
     scene.run(3.0)
     push_jobs(scene, 2, key)
-    scene.process(away).start()
+    scene.process(unreachable).start()
     scene.run(5.0)
     assert 0 in lengths(scene, key)
     assert [scene.ask(0, f"LLEN {key}") for _ in range(2)] == [[JOBS_COUNT]] * 2
@@ -106,7 +106,9 @@ def test_a_pipeline_of_long_elements_is_written_in_parts(monkeypatch: pytest.Mon
     assert scene.ask(0, *[f"RPUSH {key} {JOB}"] * JOBS_COUNT) == list(range(1, JOBS_COUNT + 1))
 
 
-def far_behind(monkeypatch: pytest.MonkeyPatch, *, away: int, nodes: int = 3, **directives: str) -> tuple[Scene, str]:
+def far_behind(
+    monkeypatch: pytest.MonkeyPatch, *, unreachable: int, nodes: int = 3, **directives: str
+) -> tuple[Scene, str]:
     """Return a cluster in which a node that is just back needs seconds to get a list, and its key, led by node 0."""
     monkeypatch.setattr(sections, "CELLS_MAX", 4)
     monkeypatch.setattr("respkv.datatypes.comparison.ENTRIES_PER_DELTA", 4)
@@ -114,13 +116,13 @@ def far_behind(monkeypatch: pytest.MonkeyPatch, *, away: int, nodes: int = 3, **
     monkeypatch.setattr("respkv.repair.anti_entropy.collection_sync.CELLS_LISTED_TO_EMPTY", 4)
     scene = Scene(nodes=nodes, directives=QUIET | directives, delay_s=(0.01, 0.01))
     key = scene.key_of(primary=0)
-    scene.process(away).kill()
+    scene.process(unreachable).kill()
     scene.run(3.0)
     assert (
         scene.ask(2, *(f"RPUSH {key} {' '.join(map(str, range(first, first + 5)))}" for first in range(0, 1000, 5)))[-1]
         == 1000
     )
-    scene.process(away).start()
+    scene.process(unreachable).start()
     scene.wait_until(scene.world.is_connected, step_s=0.01)
     scene.run(1.2)
     return scene, key
@@ -128,12 +130,12 @@ def far_behind(monkeypatch: pytest.MonkeyPatch, *, away: int, nodes: int = 3, **
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("away", "nodes", "hints"), [(0, 3, "1gb"), (0, 5, "1gb"), (0, 3, "1"), (1, 3, "1gb"), (1, 3, "1")]
+    ("unreachable", "nodes", "hints"), [(0, 3, "1gb"), (0, 5, "1gb"), (0, 3, "1"), (1, 3, "1gb"), (1, 3, "1")]
 )
 def test_a_queue_takes_commands_while_a_replica_catches_up(
-    monkeypatch: pytest.MonkeyPatch, *, away: int, nodes: int, hints: str
+    monkeypatch: pytest.MonkeyPatch, *, unreachable: int, nodes: int, hints: str
 ) -> None:
-    scene, key = far_behind(monkeypatch, away=away, nodes=nodes, **{"max-hints-size": hints})
+    scene, key = far_behind(monkeypatch, unreachable=unreachable, nodes=nodes, **{"max-hints-size": hints})
     count = 0
     while len(set(lengths(scene, key))) > 1:
         began = scene.world.schedule.now
@@ -151,7 +153,7 @@ def test_a_queue_takes_commands_while_a_replica_catches_up(
 
 @pytest.mark.slow
 def test_clients_wait_for_elements_while_the_leader_catches_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    scene, key = far_behind(monkeypatch, away=0)
+    scene, key = far_behind(monkeypatch, unreachable=0)
     assert scene.ask(1, f"BLPOP {key} 1") == [[key.encode(), b"0"]]
     waiting = scene.send(2, f"BLMOVE empty{{{key}}} {key} LEFT LEFT 0", f"LPOP {key}")
     scene.run(0.5)
@@ -183,16 +185,16 @@ def test_a_read_that_finds_an_element_on_one_replica_gives_it_to_its_whole_quoru
 
 @pytest.mark.slow
 @pytest.mark.parametrize("read_quorum", ["quorum", "1"])
-@pytest.mark.parametrize("away", [1, 2], ids=["next leader", "last replica"])
+@pytest.mark.parametrize("unreachable", [1, 2], ids=["next leader", "last replica"])
 def test_reads_wait_for_a_replica_that_missed_a_trim_only_if_their_quorum_needs_it(
-    monkeypatch: pytest.MonkeyPatch, *, away: int, read_quorum: str
+    monkeypatch: pytest.MonkeyPatch, *, unreachable: int, read_quorum: str
 ) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 4)
     monkeypatch.setattr("respkv.repair.anti_entropy.collection_sync.RANGES_PER_RPC", 1)
     scene = Scene(directives=QUIET, delay_s=(0.01, 0.01))
     key = scene.key_of(primary=0)
     order = [process.index for process in scene.world.primaries(key.encode())]
-    behind, current = order[away], order[3 - away]
+    behind, current = order[unreachable], order[3 - unreachable]
     scene.ask(0, f"ZADD {key} " + " ".join(f"{number} m{number}" for number in range(1000)))
     scene.run(1.0)
     scene.process(behind).kill()

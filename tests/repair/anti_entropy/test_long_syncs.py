@@ -175,24 +175,26 @@ def test_a_node_takes_a_large_collection_from_one_replica_and_shows_its_progress
     assert len(percents) > 10
 
 
-@pytest.mark.parametrize("away", [0, 1], ids=["leader", "replica"])
-def test_workers_take_more_jobs_than_a_returned_node_can_remember(monkeypatch: pytest.MonkeyPatch, away: int) -> None:
+@pytest.mark.parametrize("unreachable", [0, 1], ids=["leader", "replica"])
+def test_workers_take_more_jobs_than_a_returned_node_can_remember(
+    monkeypatch: pytest.MonkeyPatch, unreachable: int
+) -> None:
     monkeypatch.setattr(open_collections, "REMOVALS_MIN", 20)
     monkeypatch.setattr(open_collections, "REMOVAL_BYTES", 1 << 30)
     scene = Scene(nodes=3, directives=QUIET | {"maxmemory": "1mb"}, delay_s=(0.02, 0.02))
     key = scene.key_of(primary=0)
-    scene.process(away).kill()
+    scene.process(unreachable).kill()
     scene.run(3.0)
     push(scene, 2, key, range(COUNT))
-    scene.process(away).start()
+    scene.process(unreachable).start()
     scene.wait_until(scene.world.is_connected, step_s=0.01)
     scene.run(1.2)
     has_refused = False
     for first in range(0, 600, 15):
         push(scene, 2, key, range(COUNT + first, COUNT + first + 15))
         assert scene.ask(2, f"LPOP {key} 15") == [[b"%d" % number for number in range(first, first + 15)]]
-        has_refused = has_refused or bool(scene.node(away).store.elements.lagging)
-    assert (has_refused, scene.node(away).store.elements.lagging) == (True, {})
+        has_refused = has_refused or bool(scene.node(unreachable).store.elements.lagging)
+    assert (has_refused, scene.node(unreachable).store.elements.lagging) == (True, {})
     scene.wait_for_rest()
     assert (lengths(scene, key), scene.differences()) == ([COUNT] * 3, [])
 

@@ -50,7 +50,7 @@ def with_cold_keys() -> tuple[Scene, Rows]:
     copy(scene, rows)
     freeze(scene)
     assert scene.node(0).direct_rows.written_total == len(KEYS)
-    assert not any(scene.node(0).store.shards)
+    assert not any(scene.node(0).store.partitions)
     return scene, rows
 
 
@@ -76,7 +76,7 @@ def test_copies_and_deletions_are_counted_without_entering_memory() -> None:
     assert scene.ask(0, "DBSIZE") == [40]
     changed = (KEYS[0], string(scene.node(0), b"another"))
     assert drop(scene, [changed, *rows[10:]]) == [changed]
-    assert not any(scene.node(0).store.shards)
+    assert not any(scene.node(0).store.partitions)
     assert scene.ask(0, "DBSIZE", "GET k0", "GET k10") == [10, b"copied", None]
     assert faults(scene) == []
 
@@ -175,7 +175,7 @@ def test_a_hidden_record_is_copied_into_memory() -> None:
 def test_a_copy_into_a_partition_that_is_being_counted_counts_once() -> None:
     scene = lone_node()
     node = scene.node(0)
-    store_loading.begin_survey(node.store, list(range(node.store.layout.ring_size)))
+    store_loading.begin_startup_scan(node.store, list(range(node.store.layout.ring_size)))
     copy(scene, [(key + b"new", string(node)) for key in KEYS])
     scene.wait_until(lambda: not node.store.trees.spoilt)
     assert faults(scene) == []
@@ -231,7 +231,7 @@ def test_a_join_moves_all_types_around_memory(cached_ratio: float) -> None:
         node.freeze_soon()
     scene.run(2.0)
     scene.process(3).start()
-    scene.wait_until(lambda: any(scene.node(3).replica.holds) and scene.node(3).cluster.is_founded)
+    scene.wait_until(lambda: any(scene.node(3).replica.holds) and scene.node(3).cluster.is_bootstrapped)
     scene.wait_for_rest()
     assert scene.node(3).direct_rows.written_total > 50
     assert sum(node.direct_rows.deleted_total for _, node in scene.world.nodes()) > 50
@@ -245,17 +245,17 @@ def test_a_comparison_brings_missed_keys_straight_to_the_tables(starter: int) ->
     """The node that lacks them may be the one that starts the comparison, or the one that answers."""
     directives = {"maxmemory": "20kb", "max-hints-size": "1", "anti-entropy-interval": "0", "sloppy-quorum": "no"}
     scene = Scene(nodes=3, cached_ratio=1.0, directives=directives)
-    away = sorted(scene.world.processes, key=lambda process: process.me)[-starter]
-    gateway = (away.index + 1) % 3
+    unreachable = sorted(scene.world.processes, key=lambda process: process.me)[-starter]
+    gateway = (unreachable.index + 1) % 3
     assert scene.ask(gateway, *(f"SET k{number} old" for number in range(50))) == [b"OK"] * 50
     scene.run(3.0)
-    away.kill()
+    unreachable.kill()
     scene.run(5.0)
     assert scene.ask(gateway, *(f"SET k{number} new" for number in range(500))) == [b"OK"] * 500
-    away.start()
-    away.disk.refusal_ratio = 0.0
+    unreachable.start()
+    unreachable.disk.refusal_ratio = 0.0
     scene.run(5.0)
     scene.ask(gateway, "RESPKV REPAIR")
     scene.wait_until(lambda: not scene.differences())
-    assert scene.node(away.index).direct_rows.written_total > 350
+    assert scene.node(unreachable.index).direct_rows.written_total > 350
     assert faults(scene) == []

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 COUNT = 2400
 SLOW = {"handoff-rate-max": "64kb", "anti-entropy-interval": "0"}
 """About 150 keys a second."""
-SURVEYING: dict[str, Any] = {"rows_before_serving": 32, "survey_rows": 32, "survey_read_s": 2.0}
+SCANNING: dict[str, Any] = {"rows_before_serving": 32, "startup_scan_rows": 32, "startup_scan_read_s": 2.0}
 """A survey is slower than a copy."""
 
 
@@ -132,7 +132,7 @@ def test_status_shows_how_far_a_cleanup_is() -> None:
 
 
 def test_progress_counts_the_keys_that_a_source_has_yet_to_survey() -> None:
-    scene = filled(nodes=2, newcomers=1, tagged=COUNT // 2, **SURVEYING)
+    scene = filled(nodes=2, newcomers=1, tagged=COUNT // 2, **SCANNING)
     restart_from_tables(scene, 0)
     scene.process(1).start()
     scene.wait_until(lambda: copied_count(scene, 1), step_s=0.1)
@@ -159,7 +159,7 @@ def test_progress_stays_when_the_newcomer_restarts() -> None:
 
 
 def test_a_cleanup_keeps_its_progress_through_a_restart_and_the_survey() -> None:
-    scene = filled(nodes=2, directives={**SLOW, "replication-factor": "1"}, **SURVEYING)
+    scene = filled(nodes=2, directives={**SLOW, "replication-factor": "1"}, **SCANNING)
     process, total = scene.process(1), copied_count(scene, 1)
     assert scene.ask(0, f"RESPKV LEAVE {process.me}") == [b"OK"]
     scene.wait_until(lambda: copied_count(scene, 1) < total // 2, step_s=0.1)

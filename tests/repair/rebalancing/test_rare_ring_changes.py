@@ -26,9 +26,9 @@ def read(scene: Scene, index: int, keys: list[str] = KEYS) -> set[object]:
     return set(scene.ask(index, *(f"GET {key}" for key in keys)))
 
 
-def write_without(scene: Scene, away: int, value: str) -> None:
+def write_without(scene: Scene, unreachable: int, value: str) -> None:
     """Write all keys while one of three nodes is cut off."""
-    cut = both_ways(away, *{0, 1, 2} - {away})
+    cut = both_ways(unreachable, *{0, 1, 2} - {unreachable})
     scene.cut(*cut)
     scene.run(5.0)
     write(scene, value)

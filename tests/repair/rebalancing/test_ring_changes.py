@@ -32,7 +32,12 @@ def change(world: World, n: int, *more: str, index: int = 0) -> None:
 def is_settled(node: Node) -> bool:
     """Whether all partitions are where they belong."""
     ring = node.cluster.ring
-    return not ring.stage and not ring.is_due and node.ring_changes.has_wanted_counts(ring) and node.cluster.is_founded
+    return (
+        not ring.stage
+        and not ring.is_due
+        and node.ring_changes.has_wanted_counts(ring)
+        and node.cluster.is_bootstrapped
+    )
 
 
 def settle(world: World) -> None:
@@ -43,7 +48,7 @@ def settle(world: World) -> None:
 
 
 def held(node: Node) -> dict[bytes, bytes]:
-    return {key: record for shard in node.store.shards for key, record in shard.items() if record}
+    return {key: record for shard in node.store.partitions for key, record in shard.items() if record}
 
 
 def check(world: World, n: int, count: int) -> None:

@@ -27,18 +27,18 @@ def fill(scene: Scene) -> None:
 def test_a_node_that_was_removed_while_it_was_away_returns_without_deleted_keys() -> None:
     scene = Scene(nodes=6, directives=SIX)
     fill(scene)
-    away = scene.process(5)
-    mine = [key for key in KEYS if away in scene.world.primaries(key.encode())]
-    away.kill()
+    unreachable = scene.process(5)
+    mine = [key for key in KEYS if unreachable in scene.world.primaries(key.encode())]
+    unreachable.kill()
     scene.run(8.0)
-    assert scene.ask(0, f"RESPKV LEAVE {away.me}") == [b"OK"]
+    assert scene.ask(0, f"RESPKV LEAVE {unreachable.me}") == [b"OK"]
     scene.run(20.0)
-    assert scene.ask(0, f"RESPKV FORGET {away.me}") == [b"OK"]
+    assert scene.ask(0, f"RESPKV FORGET {unreachable.me}") == [b"OK"]
     assert scene.ask(0, *(f"DEL {key}" for key in mine[:5])) == [1] * 5
     scene.run(60.0)
     # The tombstones are gone, and only the node that is away still has the values.
     assert not any(held_record(process, mine[0].encode()) for process in scene.world.processes[:5])
-    away.start()
+    unreachable.start()
     scene.run(20.0)
     scene.wait_for_rest()
     for index in range(6):

@@ -138,19 +138,19 @@ def test_copies_change_no_ring_while_a_member_is_away_that_may_know_a_later_one(
     scene = Scene()
     assert scene.ask(0, f"RESPKV WEIGHT {scene.process(0).me} 1") == [b"OK"]
     scene.run(5.0)
-    epoch, away = scene.node(0).cluster.ring.epoch, scene.process(2)
-    away.kill()
+    epoch, unreachable = scene.node(0).cluster.ring.epoch, scene.process(2)
+    unreachable.kill()
     for process in scene.world.processes[:copied]:
         Copy(process).put_back()
     scene.run(10.0)
-    reason = f"the ring cannot change while {away.me[:8]} is away"
+    reason = f"the ring cannot change while {unreachable.me[:8]} is away"
     assert sum(reason in line for _, line in scene.world.trace.lines) == 1
     assert str(scene.ask(0, f"RESPKV WEIGHT {scene.process(0).me} 2")[0]).startswith(f"NOQUORUM {reason}")
     assert scene.node(0).cluster.ring.epoch == epoch
     if is_lost:
-        assert scene.ask(0, f"RESPKV RECOVER WITHOUT {away.me}") == [b"OK"]
+        assert scene.ask(0, f"RESPKV RECOVER WITHOUT {unreachable.me}") == [b"OK"]
     else:
-        away.start()
+        unreachable.start()
         scene.wait_until(lambda: names_all_directories(scene))
     scene.run(5.0)
     assert scene.ask(0, f"RESPKV WEIGHT {scene.process(0).me} 2") == [b"OK"]

@@ -48,7 +48,7 @@ def figure(scene: Scene, name: str, index: int = 0) -> Any:
 def in_memory(scene: Scene, index: int) -> int:
     """Return how many records and hints a node has in memory."""
     node = scene.node(index)
-    return sum(bool(record) for shard in node.store.shards for record in shard.values()) + node.hints.count()
+    return sum(bool(record) for shard in node.store.partitions for record in shard.values()) + node.hints.count()
 
 
 def settle(scene: Scene) -> None:
@@ -255,7 +255,7 @@ def test_dead_keys_move_to_the_disk_in_a_larger_cut(scenario: dict[str, Any], fa
     scene.wait_until(
         lambda: all(not node.store.residency.bounded and node.store.keys_count() <= 4 for node in nodes), within_s=200
     )
-    scene.wait_until(lambda: max(sum(map(len, node.store.shards)) for node in nodes) <= 4)
+    scene.wait_until(lambda: max(sum(map(len, node.store.partitions)) for node in nodes) <= 4)
     assert scene.differences() + scene.strays() == []
 
 

@@ -109,7 +109,7 @@ def test_a_majority_without_disks_changes_nothing_before_an_operator_says_so() -
     former, cluster = [process.me for process in lost], left.cluster.ring.cluster
     wipe(*lost)
     scene.run(60.0)
-    assert not any(scene.node(process.index).cluster.is_founded for process in lost)
+    assert not any(scene.node(process.index).cluster.is_bootstrapped for process in lost)
     assert set(former) < left.cluster.members
     assert str(scene.ask(2, "GET k1")[0]).startswith("NOQUORUM")
     assert scene.ask(2, "RESPKV QUORUM R 1", "GET k1") == [b"OK", b"v"]
@@ -128,7 +128,7 @@ def test_empty_founders_wait_for_one_that_may_hold_data() -> None:
     lost = [scene.process(0), scene.process(1)]
     wipe(*lost)
     scene.run(60.0)
-    assert not any(scene.node(process.index).cluster.is_founded for process in lost)
+    assert not any(scene.node(process.index).cluster.is_bootstrapped for process in lost)
     assert said(scene, "127.0.0.1:7002 cannot be reached, and may hold data")
     scene.mend(*cut)
     scene.run(5.0)
@@ -148,7 +148,7 @@ def test_founders_that_have_all_lost_their_disks_hear_of_nodes_that_joined_later
     founders = scene.world.processes[:3]
     wipe(*founders)
     scene.run(30.0)
-    assert not any(scene.node(process.index).cluster.is_founded for process in founders)
+    assert not any(scene.node(process.index).cluster.is_bootstrapped for process in founders)
     assert scene.ask(3, f"RESPKV RECOVER WITHOUT {' '.join(process.ids[0] for process in founders)}") == [b"OK"]
     scene.wait_for_rest()
     found = scene.ask(0, *(f"GET {key}" for key in KEYS))
@@ -176,7 +176,7 @@ def test_founders_without_disks_listen_until_members_have_dialled_them_again(mon
     for process in founders:
         process.start()
     scene.run(5.0)
-    assert not any(scene.node(process.index).cluster.is_founded for process in founders)
+    assert not any(scene.node(process.index).cluster.is_bootstrapped for process in founders)
 
 
 @pytest.mark.slow
@@ -186,7 +186,7 @@ def test_a_founder_that_comes_minutes_later_is_waited_for() -> None:
     for process in early:
         process.start()
     world.schedule.run_until(120.0)
-    assert not any(node.cluster.is_founded for _, node in world.nodes())
+    assert not any(node.cluster.is_bootstrapped for _, node in world.nodes())
     late.start()
     world.schedule.run_until(121.0)
     assert {node.cluster.ring.epoch for _, node in world.nodes()} == {1}

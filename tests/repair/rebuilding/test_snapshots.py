@@ -167,12 +167,12 @@ def test_writes_that_only_two_snapshots_have_are_kept():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_together", [True, False])
-def test_a_cluster_of_snapshots_serves_with_its_data(is_together):
+@pytest.mark.parametrize("is_single_leader", [True, False])
+def test_a_cluster_of_snapshots_serves_with_its_data(is_single_leader):
     scene = Scene()
     snapshots = {}
     for process in scene.world.processes:
-        if not is_together or not snapshots:
+        if not is_single_leader or not snapshots:
             scene.ask(0, f"SET before{process.index} 1")
             scene.run(4.0)
         snapshots[process.index] = process.disk.copy()
@@ -180,8 +180,12 @@ def test_a_cluster_of_snapshots_serves_with_its_data(is_together):
     scene.run(3.0)
     start_with(scene, snapshots)
     settle(scene)
-    assert scene.ask(0, "GET before0", "GET before2", "GET after") == [b"1", None if is_together else b"1", None]
-    assert [bool(process.wipes) for process in scene.world.processes] == [not is_together, not is_together, False]
+    assert scene.ask(0, "GET before0", "GET before2", "GET after") == [b"1", None if is_single_leader else b"1", None]
+    assert [bool(process.wipes) for process in scene.world.processes] == [
+        not is_single_leader,
+        not is_single_leader,
+        False,
+    ]
 
 
 @pytest.mark.slow

@@ -186,7 +186,7 @@ def test_a_node_whose_indexes_leave_no_room_for_records_does_not_search_for_them
     node, rounds = scene.node(0), []
     store = node.context.store
     assert store.elements.is_full
-    assert sum(map(bool, store.shards)) <= 1
+    assert sum(map(bool, store.partitions)) <= 1
 
     def counted(residency, partition, next_filled=Residency.next_filled):
         rounds.append(partition)

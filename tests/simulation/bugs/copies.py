@@ -61,7 +61,7 @@ def tie_broken_by_place() -> list[Patch]:
     merge = Store.merge
 
     def first_wins(self: Store, partition: int, key: bytes, record: bytes) -> bool:
-        old = self.shards[partition].get(key)
+        old = self.partitions[partition].get(key)
         if old and old[:8] == record[:8] and old != record:
             return False
         return merge(self, partition, key, record)
@@ -86,7 +86,7 @@ def repair_assigns() -> list[Patch]:
         store = self._store
         for key, record in zip(pairs[::2], pairs[1::2], strict=True):
             partition = store.partition(key)
-            store.shards[partition].pop(key, None)
+            store.partitions[partition].pop(key, None)
             store.merge(partition, key, record)
         self._turn.log.append((1, body))
         if sequence:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from respkv.coordinator.writes import Writes
-from respkv.databases import is_together
+from respkv.databases import is_single_leader
 from respkv.simulation.history import family_of
 from respkv.storage import store_flushing
 from respkv.storage.store import Store
@@ -45,7 +45,7 @@ def script_split_between_two_writes() -> list[Patch]:
     waiting: defaultdict[Writes, list[tuple[float, list[bytes]]]] = defaultdict(list)
 
     def lead_half(self: Writes, operation: Any, pairs: list[bytes], quorum: Any, *, after: Any) -> Any:
-        if len(pairs) == 4 and all(is_together(key) and family_of(key) == b"b" for key in pairs[::2]):
+        if len(pairs) == 4 and all(is_single_leader(key) and family_of(key) == b"b" for key in pairs[::2]):
             waiting[self].append((self._turn.now + SECOND_WRITE_S, pairs[2:]))
             pairs = pairs[:2]
         return lead(self, operation, pairs, quorum, after=after)

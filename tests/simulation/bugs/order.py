@@ -51,10 +51,10 @@ def held_command_overtaken() -> list[Patch]:
 @bug("read overtakes WATCH")
 def read_overtakes_watch() -> list[Patch]:
     """WATCH counts as a read, so later reads of its key do not wait for it."""
-    users_of = Dispatcher.users_of
+    holders_of = Dispatcher.holders_of
 
     def as_read(self: Dispatcher, command: Command, *others: Any) -> dict[bytes, str]:
-        users = users_of(self, command, *others)
+        users = holders_of(self, command, *others)
         return dict.fromkeys(users, READS) if command.shown_name == "watch" else users
 
     return [(Dispatcher, "users_of", as_read)]

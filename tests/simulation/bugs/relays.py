@@ -132,7 +132,7 @@ def wait_answered_early() -> list[Patch]:
 
     def hasty(coordinator: Any, wanted: int, *, deadline: float) -> Any:
         yield from ()
-        return min(wanted, len(coordinator.table.far_regions - coordinator.table.away_regions))
+        return min(wanted, len(coordinator.table.far_regions - coordinator.table.unreachable_regions))
 
     return [(basic, "wait_for_regions", hasty)]
 

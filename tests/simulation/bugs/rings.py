@@ -265,7 +265,7 @@ def old_comparisons_count() -> list[Patch]:
 @bug("absent newcomer counts")
 def absent_newcomer_counts() -> list[Patch]:
     """A change never goes back to its first stage."""
-    return [(RingChanges, "_is_anyone_away", lambda self, away: False)]
+    return [(RingChanges, "_is_anyone_unreachable", lambda self, unreachable: False)]
 
 
 @bug("old copies taken back")

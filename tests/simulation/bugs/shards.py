@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from respkv.backup.cut import ConsistentCut
 from respkv.consensus.acceptor import Acceptor
-from respkv.databases import DATABASES, SPREAD, is_hidden, is_linearizable, is_together, shown
+from respkv.databases import DATABASES, SPREAD, is_hidden, is_linearizable, is_single_leader, shown
 from respkv.engine.context import Request
 from respkv.engine.plans import script
 from respkv.engine.table import find_with_subcommand
@@ -79,7 +79,7 @@ def linearizable_keys_land_in_shards() -> list[Patch]:
     partition = Layout.partition
 
     def by_slot(self: Layout, key: bytes) -> int:
-        is_misread = is_linearizable(key) and is_together(key) and not is_hidden(key) and shown(key)
+        is_misread = is_linearizable(key) and is_single_leader(key) and not is_hidden(key) and shown(key)
         return partition(self, shown(key) if is_misread else key)
 
     return [(Layout, "partition", by_slot)]

@@ -52,13 +52,13 @@ def loaded_key_not_counted() -> list[Patch]:
 @bug("loaded key counted twice")
 def loaded_key_counted_twice() -> list[Patch]:
     """The survey also counts the rows whose keys were loaded, and thereby counted, before it reached them."""
-    survey = store_loading.survey
+    startup_scan = store_loading.startup_scan
 
     def counting_all(store: Store, partition: int, rows: list[tuple[bytes, bytes]], *rest: Any, **options: Any) -> None:
         for key, record in rows:
-            if key in store.shards[partition]:
+            if key in store.partitions[partition]:
                 store.key_counts.count_row(partition, key, record)
-        survey(store, partition, rows, *rest, **options)
+        startup_scan(store, partition, rows, *rest, **options)
 
     return [(store_loading, "survey", counting_all)]
 

@@ -255,7 +255,7 @@ def replica_removes_expired() -> list[Patch]:
     def remove(self: Store, keys: list[bytes], now_ms: int) -> list[bytes]:
         for key in keys:
             partition = self.partition(key)
-            record = self.shards[partition].get(key)
+            record = self.partitions[partition].get(key)
             if record and record[16] == COLLECTION and record[17] and not is_visible(record, now_ms):
                 collection = self.open(partition, key)
                 collection.parts = {}

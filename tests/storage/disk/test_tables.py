@@ -48,12 +48,12 @@ def read_pages(tables: Tables, partition: int, *, limit: int) -> list[Rows]:
     return pages
 
 
-def purge_all(tables: Tables, below: bytes) -> int:
+def delete_all_flushed(tables: Tables, below: bytes) -> int:
     """Returns the number of calls that it took."""
     first: bytes | None = b""
     calls = 0
     while first is not None:
-        first = tables.purge_below(below, range(1 << 14), first=first, rows_max=BATCH_ROWS)
+        first = tables.delete_below(below, range(1 << 14), first=first, rows_max=BATCH_ROWS)
         calls += 1
     return calls
 
@@ -65,11 +65,11 @@ def test_a_call_passes_few_deleted_rows_and_misses_no_other(tables: Tables) -> N
     write_all(tables, [(3, key, stamp(9 if number % 5000 == 0 else 1) + b"v") for number, key in enumerate(keys)])
     # One compaction would drop the deleted rows.
     assert tables.statistics()["level0_files_count"] == 0
-    assert purge_all(tables, stamp(5)) == len(keys) // BATCH_ROWS
+    assert delete_all_flushed(tables, stamp(5)) == len(keys) // BATCH_ROWS
     pages = read_pages(tables, 3, limit=BATCH_ROWS)
     assert [key for page in pages for key, _ in page] == sorted(keys[::5000], key=xxh64_intdigest)
     assert 30 <= len(pages) < 200
-    assert 30 <= purge_all(tables, stamp(10)) < 300
+    assert 30 <= delete_all_flushed(tables, stamp(10)) < 300
     assert not any(read_pages(tables, 3, limit=BATCH_ROWS))
 
 
@@ -166,7 +166,7 @@ def test_a_purge_deletes_only_records_below_the_stamp(tables: Tables, rows_max: 
     assert tables.write_watermark(stamp(1))
     first: bytes | None = b""
     while first is not None:
-        following = tables.purge_below(stamp(200), range(1 << 14), first=first, rows_max=rows_max)
+        following = tables.delete_below(stamp(200), range(1 << 14), first=first, rows_max=rows_max)
         assert following != first
         first = following
     left = list(tables.rows())
@@ -332,7 +332,7 @@ def test_every_way_of_reading_reports_a_damaged_block(tmp_path: Path) -> None:
     with pytest.raises(DamageError, match="Corruption"):
         sum(len(read_pages(tables, partition, limit=30)) for partition in range(200))
     with pytest.raises(DamageError, match="Corruption"):
-        purge_all(tables, stamp(0))
+        delete_all_flushed(tables, stamp(0))
     tables.close()
 
 
@@ -357,7 +357,7 @@ def test_a_range_deletion_hides_neither_later_writes_nor_other_partitions(tmp_pa
     write_all(tables, [(number % 4, b"%d" % number, stamp(1)) for number in range(8000)])
     assert tables.write([(2, b"newer", stamp(5))])
     tables.write_out()
-    assert tables.purge_ranges(stamp(5), range(3)) == [range(2, 3)]
+    assert tables.delete_ranges(stamp(5), range(3)) == [range(2, 3)]
     assert tables.write([(0, b"0", stamp(6))])
     for _ in range(2):
         assert tables.get_many([(0, b"0"), (0, b"4"), (3, b"3")]) == [stamp(6), None, stamp(1)]
@@ -367,5 +367,5 @@ def test_a_range_deletion_hides_neither_later_writes_nor_other_partitions(tmp_pa
         assert [read_pages(tables, number, limit=10) for number in (0, 1)] == [[[(b"0", stamp(6))]], [[]]]
         tables.close()
         tables = Tables(tmp_path)
-    assert tables.purge_ranges(stamp(9), range(3)) == [range(3)], "nothing is known of these tables"
+    assert tables.delete_ranges(stamp(9), range(3)) == [range(3)], "nothing is known of these tables"
     tables.close()

@@ -1,4 +1,4 @@
-"""The row `survey` of `--size`: how long a restarted node counts its keys, at rest and beside clients.
+"""The row `startup_scan` of `--size`: how long a restarted node counts its keys, at rest and beside clients.
 
 The node restarts at rest, beside 200 requests a second, and under eight connections that each keep 200 SETs of new keys
 in flight. The last may take three times as long as the first. All three are repeated without `maxmemory`. The row needs
@@ -29,7 +29,7 @@ _BATCH_MARK = b"#" * 9
 _OK = b"+OK\r\n"
 
 
-def _is_surveying(node: NodeProcess) -> bool:
+def _is_scanning(node: NodeProcess) -> bool:
     return node.info("respkv")["respkv_surveying_since_start"] == "1"
 
 
@@ -43,11 +43,11 @@ def _restart(server: Server) -> float:
     return time.monotonic()
 
 
-def _wait_surveyed(node: NodeProcess) -> None:
-    wait_until("the survey has ended", lambda: not _is_surveying(node), within_s=STEP_S_MAX, every_s=LOOK_S)
+def _wait_scanned(node: NodeProcess) -> None:
+    wait_until("the survey has ended", lambda: not _is_scanning(node), within_s=STEP_S_MAX, every_s=LOOK_S)
 
 
-def _write_while_surveying(node: NodeProcess, *, first: int, until: float) -> int:
+def _write_while_scanning(node: NodeProcess, *, first: int, until: float) -> int:
     """Keep a pipeline of new keys under way on each connection, and return how many keys were written.
 
     Their names have numbers from `first` on.
@@ -66,7 +66,7 @@ def _write_while_surveying(node: NodeProcess, *, first: int, until: float) -> in
 
     for link in links:
         send(link)
-    while time.monotonic() < until and _is_surveying(node):
+    while time.monotonic() < until and _is_scanning(node):
         look_at = time.monotonic() + LOOK_S
         while time.monotonic() < look_at:
             for link in links:
@@ -85,23 +85,23 @@ def _times(took_s: float, processor_s: float) -> str:
 def _measure(server: Server, title: str) -> Figures:
     node = server.node
     began, before_s = _restart(server), server.processor_s()
-    if not _is_surveying(node):
+    if not _is_scanning(node):
         yield Figure(title, "too few keys: the node has read them all before it served")
         return
-    _wait_surveyed(node)
+    _wait_scanned(node)
     rest_s, count = time.monotonic() - began, node.ask("DBSIZE")
     yield Figure(f"{title}: at rest", f"{_times(rest_s, server.processor_s() - before_s)} for {count:,} keys")
 
     began = _restart(server)
     with Foreground(node.port, request=CheckedRequests(server.keys.numbers)) as client:
-        _wait_surveyed(node)
+        _wait_scanned(node)
         took_s = time.monotonic() - began
         latencies = [latency for _, latency in client.stop()[0]] or [math.nan]
     shown = f"{took_s:.1f} s, p50 {1000 * percentile(latencies, 0.5):.1f} ms, p99 {p99_ms(latencies):.1f} ms"
     yield Figure(f"{title}: beside a steady client", shown)
 
     began, before_s = _restart(server), server.processor_s()
-    written = _write_while_surveying(node, first=count, until=began + 2 * RATIO_MAX * rest_s)
+    written = _write_while_scanning(node, first=count, until=began + 2 * RATIO_MAX * rest_s)
     took_s = time.monotonic() - began
     shown = f"{_times(took_s, server.processor_s() - before_s)}, {written / took_s:,.0f} writes/s"
     if percent := int(node.info("respkv")["respkv_survey_percent_left"]):
@@ -109,7 +109,7 @@ def _measure(server: Server, title: str) -> Figures:
     yield Figure(f"{title}: under pipelined writes", shown)
     yield Figure(f"{title}: that time / at rest", f"{took_s / rest_s:.2f}").at_most(RATIO_MAX, took_s / rest_s)
 
-    _wait_surveyed(node)
+    _wait_scanned(node)
     size = node.ask("DBSIZE")
     yield Figure(f"{title}: DBSIZE afterwards", str(size), str(count + written), size == count + written)
 
