@@ -60,7 +60,7 @@ def explain(refusal: Refusal, request: Request, archive: Mapping[str, Sequence[C
         case Reason.WHICH_CHAINS:
             nodes = ", ".join(sorted(node[:8] for node in copied_nodes(refusal.chains)))
             return [
-                f"{name} has more than one history, because copies of the directories of these nodes have shipped "
+                f"{name} has more than one history, because copies of the directories of these nodes have uploaded "
                 f"to its archive, too: {nodes}. Name the chains of one history with --chains ID,ID,...:",
                 *_show_chains(refusal.chains),
                 "  The file holds/archive/progress in the directory of a node has the path of its present chain",
@@ -77,7 +77,7 @@ def explain(refusal: Refusal, request: Request, archive: Mapping[str, Sequence[C
         case Reason.LATER_WRITES:
             whole, *later = (show_time(clocks.wall_ms) for clocks in refusal.moments)
             return [
-                f"the last time of {name} with all acknowledged writes is {whole}, but some nodes have shipped "
+                f"the last time of {name} with all acknowledged writes is {whole}, but some nodes have uploaded "
                 "later writes. Choose a time:",
                 f"  --at {whole}: without the later writes",
                 *(

@@ -86,7 +86,7 @@ class Archived:
         """If the cluster still runs, wait for all nodes to ship the writes that some have, and return that moment."""
         end = _end_of(choice.chains)
         for _ in range(CATCH_UP_LOOKS if time.time_ns() // 1_000_000 - end.wall_ms < SILENT_MS else 0):
-            with self.reporter.progress_bar("waiting for the nodes to ship their last writes"):
+            with self.reporter.progress_bar("waiting for the nodes to upload their last writes"):
                 time.sleep(times.LAG_MS / 2000)
                 self._list(choice.cluster)
             later = self.choose(request._replace(cluster=choice.cluster))
@@ -196,7 +196,7 @@ class ArchivedMoment:
         if not has_rows:
             return Summary(place.state, place.wall_ms, {})
         reading.write_tables(storage, span, path.with_name("tables"), on_read=on_read)
-        show(said="merging the log into the tables")
+        show(said="merging the commit log into the snapshot")
         build_share(path, place, log=partial(_records_in, log), tables=path.with_name("tables"))
         return summary_of(path.name, size=path.stat().st_size, read=partial(_read_shares, path.parent))
 

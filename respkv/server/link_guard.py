@@ -86,7 +86,7 @@ class LinkGuard:
         is_stricter = not set(before.secrets) <= set(policy.secrets) or policy.tls not in {before.tls, "optional"}
         if is_stricter and (unreachable := sockets.node.cluster.members - self._live() - {sockets.node.me}):
             names = ", ".join(sorted(node[:8] for node in unreachable))
-            sockets.on_event("warning", f"these nodes are away, and cannot return without the same change: {names}")
+            sockets.on_event("warning", f"these nodes are down, and cannot return without the same change: {names}")
 
     def _close(self, peer: NodeId, link: PeerChannel | OutgoingLink, objection: str) -> None:
         self._peers.sockets.on_event("warning", f"closing a link of node {peer[:8]}, which {objection}")

@@ -50,7 +50,7 @@ def test_a_region_is_only_given_up_if_it_does_not_answer():
     scene.run(20)
     alone = judge(picture_of(scene, 0), [])
     assert alone.headline.startswith("Region us is down. ")
-    assert alone.notes[0].startswith("region us is away")
+    assert alone.notes[0].startswith("region us is unreachable")
     assert "respkv recover" not in alone.notes[0]
     for first, second in ((0, 2), (2, 0)):
         picture = picture_of(scene, first, second)

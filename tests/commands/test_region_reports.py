@@ -68,7 +68,7 @@ def test_a_region_that_is_away_is_named_with_its_lag_and_the_remedy(capsys):
     assert 12_000 < eu.lags_ms["us"] < 16_000
     _, titles, _, far, warning = lines_of(capsys, *shown.regions(status), *warnings(status))
     assert (titles, far) == ("Region Up Copies Keys Size Lag to eu Lag to us", "us 0/2 2 ? ? ? -")
-    assert "no partition moves and no tombstone is reaped" in warning
+    assert "no data moves and no tombstone is purged" in warning
     assert warning.endswith(f"Start it, or repair the network. {IF_REGION_GONE}")
 
     both = joined([status, status_of(scene, 3)]).status

@@ -141,7 +141,7 @@ def test_a_node_with_a_damaged_log_counts_only_after_it_was_repaired(three: Clus
     wait_until(
         "it was rebuilt for the damage", lambda: "it was damaged, and other nodes have all of it" in damaged.log()
     )
-    assert "away for too long" not in damaged.log()
+    assert "down for too long" not in damaged.log()
     wait_until("it is complete", lambda: damaged.info("respkv").get("respkv_rebuilding") == "0")
     assert damaged.info("respkv")["respkv_damages"] == "1"
     # A further start has nothing to report, and forgets nothing either, until an operator has taken note.

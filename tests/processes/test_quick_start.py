@@ -85,7 +85,7 @@ def test_a_clean_stop_leaves_a_short_log(tmp_path):
         assert int(node.info("respkv").get("respkv_disk_flushes_total", 0)) == 0
         stop(node)
         cluster.start()
-        assert re.findall(r"restored (\d+) rows of the tables and \d records", node.log()) == ["0", "500"]
+        assert re.findall(r"restored (\d+) rows from RocksDB and \d records", node.log()) == ["0", "500"]
         assert node.ask("GET", "k7") == b"v7" * 2000
 
 

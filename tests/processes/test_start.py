@@ -114,7 +114,7 @@ def test_a_founded_cluster_keeps_its_ring(tmp_path: Path) -> None:
         cluster.kill_all()
         node.start("--ring-size", "2048")
         wait_until("it serves", lambda: node.ask("GET", "k") == b"v")
-        assert "ring-size stays 1024, with which the cluster was founded" in node.log()
+        assert "ring-size stays 1024, with which the cluster was created" in node.log()
 
 
 @pytest.mark.parametrize("name", ["cluster-value", "ring"])

@@ -229,7 +229,7 @@ class DeadKeys:
         """Free this many bytes. If too few dead keys are in the tables yet, ask for a freeze for the next try."""
         local, store = self._local, self._store
         if not store.residency.unloads_dead:
-            text = "dead keys cannot be reaped and exceed max-dead-keys-size, so they move from memory to the disk"
+            text = "tombstones cannot be purged and exceed max-dead-keys-size, so they move from memory to the disk"
             local.turn.events.append(("notice", text))
             store.residency.begin_unloading_dead()
         self._local.turn.save(DEAD_KEYS_FILE, b"%d" % store.key_counts.overdue.before_ms)

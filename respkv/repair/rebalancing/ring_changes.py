@@ -164,7 +164,7 @@ class RingChanges:
         for node, other in leaving.items():
             advice = f"If that returns and is to stay: RESPKV WEIGHT {node[:8]} 1"
             self._tell(
-                "notice", f"{other[:8]} takes the place of {node[:8]}, which is away and had the same address. {advice}"
+                "notice", f"{other[:8]} takes the place of {node[:8]}, which is down and had the same address. {advice}"
             )
         if leaving:
             return next_ring.with_weights(ring, dict.fromkeys(leaving, 0))
@@ -183,7 +183,7 @@ class RingChanges:
         for node in sorted(unreachable):
             self._tell(
                 "warning",
-                f"no partitions move while {node[:8]} is away. Start it, or ask `respkv status` what to do",
+                f"no data moves while {node[:8]} is down. Start it, or ask `respkv status` what to do",
             )
         return bool(unready(ring, self._local.membership, live))
 

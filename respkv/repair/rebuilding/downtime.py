@@ -145,7 +145,7 @@ class Downtime:
         for member, seconds in sorted(self._unreachable_s.items()):
             if limit and seconds > limit and member not in marked and not self._rebuild.objection(member):
                 self._is_marking = True
-                text = f"node {member[:8]} has been away for longer than max-downtime"
+                text = f"node {member[:8]} has been down for longer than max-downtime"
                 self._local.turn.events.append(("warning", f"{text}, so it will be rebuilt when it returns"))
                 self._local.operations.start(self._local.cluster.mark(member), on_done=self._marked)
                 return
@@ -164,7 +164,7 @@ class Downtime:
         if not (yield from self._early_marks.prepare()) or not self._have_been_unreachable(share=1.0):
             return b""
         member = self._early_marks.awaited()[0]
-        text = f"the dead keys that are kept for node {member[:8]} exceed max-dead-keys-size and the size of its data"
+        text = f"the tombstones that are kept for node {member[:8]} exceed max-dead-keys-size and the size of its data"
         self._local.turn.events.append(("warning", f"{text}, so it will be rebuilt when it returns"))
         cluster = self._local.cluster
         return (yield from cluster.spread(lambda old: with_mark(old, member, cluster.clock.next(), is_compared=True)))
