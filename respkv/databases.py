@@ -9,8 +9,8 @@ A *group* is what one leader orders, and one majority decides: a linearizable da
 the spread database while that is linearizable. A database has its own number as a group, and shard I has DATABASES + I.
 The keys of all shards have the prefix `SHARDED`, and stay in the partitions of their slots.
 
-Rule 1: Sessions and scripts add the prefix once, after the check of rights. All code behind them sees stored names, and
-calls `shown` for each one that it gives to a client.
+Rule 1: Sessions and scripts add the prefix once, after the check of permissions. All code behind them sees stored
+names, and calls `shown` for each one that it gives to a client.
 Rule 2: A key of the spread database that begins with `PREFIX_START` is escaped, so that it reaches no other database.
 """
 

@@ -244,7 +244,7 @@ class LocalNode:
     def _up_to_date(self, partition: int, first: int, end: int) -> list[int] | None:
         """Apply pending changes, and return the hashes of a range of leaves, or None if too many are pending.
 
-        A spoilt tree has none: the survey would add the unread rows to a corrected leaf a second time.
+        A spoilt tree has none: the startup scan would add the unread rows to a corrected leaf a second time.
         """
         store = self.store
         if partition in store.trees.spoilt or store.tree_changes.count() > CHANGES_PER_READ:

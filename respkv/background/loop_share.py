@@ -12,9 +12,9 @@ from typing import Final
 
 USUAL_SHARE: Final = 0.1
 STARTUP_SCAN_SHARE: Final = 0.65
-"""While the node surveys its tables. It is not ready before that ends, and writes add rows that it has to read."""
+"""While the node scans its tables. It is not ready before that ends, and writes add rows that it has to read."""
 PAYOFF: Final = 4
-"""Other time counts this many times. So even during a survey, clients can use two thirds of the loop without a debt."""
+"""Other time counts this many times. So even during a scan, clients can use two thirds of the loop without a debt."""
 BURST_S: Final = 0.3
 """The debt for this much time of clients is never paid. So a burst of requests is not interrupted, and a turn during
 which the process had to wait for a processor is not taken for saturation."""

@@ -26,7 +26,7 @@ def show_time(wall_ms: int) -> str:
 def show_stretches(chains: Sequence[Chain]) -> list[str]:
     """Describe the periods that can be restored.
 
-    Nodes begin and end shipping a few seconds apart. The short, incomplete periods that result are left out.
+    Nodes begin and end uploading a few seconds apart. The short, incomplete periods that result are left out.
     """
     stretches = times.stretches_of(chains)
     worth = [

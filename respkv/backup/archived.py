@@ -42,7 +42,7 @@ RAGGED: Final = (
     "`respkv archive URL` shows the later times, which you can give to --at"
 )
 CATCH_UP_LOOKS: Final = 3
-"""How often the archive of a running cluster is listed again, until all its nodes have shipped the latest writes."""
+"""How often the archive of a running cluster is listed again, until all its nodes have uploaded the latest writes."""
 _RECORD: Final = struct.Struct(">BI")
 
 
@@ -72,7 +72,7 @@ class Archived:
     def demand(self, request: Request, *, needs_keys: bool = True) -> ArchivedMoment:
         """Return the requested moment, or raise RefusedError with the possible choices.
 
-        Without `needs_keys`, it is no fault that some nodes have shipped writes after that moment.
+        Without `needs_keys`, it is no fault that some nodes have uploaded writes after that moment.
         """
         choice = self.choose(request)
         if isinstance(choice, Refusal):
@@ -83,7 +83,7 @@ class Archived:
         return self._moment_of(choice, request)
 
     def _caught_up(self, choice: Choice, request: Request) -> Choice:
-        """If the cluster still runs, wait for all nodes to ship the writes that some have, and return that moment."""
+        """If the cluster still runs, wait for all nodes to upload the writes that some have, and return that moment."""
         end = _end_of(choice.chains)
         for _ in range(CATCH_UP_LOOKS if time.time_ns() // 1_000_000 - end.wall_ms < SILENT_MS else 0):
             with self.reporter.progress_bar("waiting for the nodes to upload their last writes"):
@@ -205,7 +205,7 @@ class ArchivedMoment:
         if cut is None or cut.coverage == Coverage.NONE:
             raise RefusedError("\n".join([f"too little of {self} can be read:", *self.faults]))
         known = {chain.node for chain in self.archived.chains[self.choice.cluster]}
-        # Nodes ship at different times, so `latest` usually lacks a healthy node. That deserves no warning.
+        # Nodes upload at different times, so `latest` usually lacks a healthy node. That deserves no warning.
         since_ms = self.choice.clocks.wall_ms - times.LAG_MS
         recent = {
             chain.node

@@ -146,7 +146,7 @@ def _read_back(ranges: list[tuple[int, int]], scratch: BinaryIO) -> Run:
 def _rows_of_base(base: Base, flush_stamps: list[bytes], large: LargeRows) -> Iterator[tuple[bytes, bytes]]:
     for partition, flush_stamp in enumerate(flush_stamps):
         for name, row in base.raw_rows(in_tables(partition), backwards=False):
-            # The sections of a collection that was flushed may be purged already.
+            # The sections of a collection that was flushed may be deleted already.
             if row < flush_stamp:
                 continue
             is_divided = row[FORM_AT] == COLLECTION and refers_to_rows(row)

@@ -138,7 +138,7 @@ class Writer:
             self._tally.fail_in_part(item.key, item.lack)
 
     def _write_large(self, item: Item, value: Value) -> None:
-        """Write in pieces if possible. Fall back to one command for earlier releases, and for users without rights."""
+        """Write in pieces if possible. Fall back to one command for earlier releases, or if permissions are missing."""
         is_string = value.kind.code == STRING
         if is_string:
             self._check_length(len(value.elements[0]))

@@ -30,7 +30,7 @@ GROUPS = frozenset({
     "bf", "bitmap", "cluster", "connection", "generic", "geo", "hash", "hyperloglog", "json", "list", "pubsub",
     "scripting", "search", "server", "set", "sorted-set", "stream", "string", "transactions",
 })  # fmt: skip
-"""The ACL categories of a command follow from its flags and its group, so a misspelt one would change its rights."""
+"""A command's ACL categories follow from its flags and its group, so a misspelt one would change who may run it."""
 
 
 class Facts(TypedDict, total=False):

@@ -72,7 +72,7 @@ def _close(context: Context, client: Client, reason: str) -> None:
 
 
 def repeat_login(context: Context, client: Client) -> None:
-    """Give an early client the rights that it has in the cluster, or close it (rule 1)."""
+    """Give an early client the permissions that it has in the cluster, or close it (rule 1)."""
     credentials, client.early_credentials = client.early_credentials, None
     if credentials is None or not client.authenticated:
         return
@@ -90,7 +90,7 @@ def repeat_login(context: Context, client: Client) -> None:
 
 
 def guarded(context: Context, client: Client, steps: Steps) -> Steps:
-    """Run the steps of a command, and end them if the cluster gives its client fewer rights (rule 2)."""
+    """Run the steps of a command, and end them if the cluster gives its client fewer permissions (rule 2)."""
     before, is_checked = client.user, False
     try:
         step = next(steps)

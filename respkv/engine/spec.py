@@ -168,7 +168,7 @@ class Command:
     instead: str = ""
     """What to use if it is refused because it needs more of a collection than fits in memory (see `gathering`)."""
     channels: KeyPositions | None = None
-    """Where the channels are for which a user needs rights."""
+    """Where the channels are for which a user needs permissions."""
     writes: bool = False
     """Whether it may write although Redis does not flag it as `write`."""
     reads: bool = False
@@ -192,7 +192,7 @@ class Command:
     for_subscribers: bool = False
     """Whether a subscriber may send it in RESP2 although it changes no subscription."""
     has_patterns: bool = False
-    """Whether it names channels or further keys by patterns, which need rights of their own."""
+    """Whether it names channels or further keys by patterns, which need permissions of their own."""
     only_takes: bool = False
     """Whether it writes, but gives nothing to the commands that wait for its keys."""
     keeps_caching: bool = False

@@ -35,7 +35,7 @@ INTERNAL_OPENED: Final = 20  # (kind, connection_id): a connection of the proces
 SNAPSHOT_ENDED: Final = 21  # (kind, is_saved, text): that process has ended
 CLIENT_LOST: Final = 22  # (kind, connection_id): it has closed its connection, but its commands still run
 TABLES_MEMORY: Final = 23  # (kind, bytes): what the filters and indexes of the tables take in memory
-FLUSHED_ROOTS: Final = 24  # (kind, [(partition, key), ...]): large collections that a purge has found and left
+FLUSHED_ROOTS: Final = 24  # (kind, [(partition, key), ...]): large collections that `delete_flushed` has found and left
 
 Arrival = tuple[Any, ...]
 

@@ -20,7 +20,7 @@
 `disk`          writes, syncs and reads what the node wants.
 `compactions`   frees the disk space of deleted rows.
 `snapshots`     runs the child process of SAVE and BGSAVE.
-`archiving`     runs the child process that ships the archive.
+`archiving`     runs the child process that uploads the archive.
 `syncs`         sends the file of such a process to a client, for SYNC.
 `shares`        makes the base for a backup, and has a child process build the share.
 `children/`     has the programs of those child processes, and starts them.

@@ -1,10 +1,10 @@
-"""Runs the child process that ships the archive of a node (`children.shipper`), and limits what is kept for it.
+"""Runs the child process that uploads the archive of a node (`children.shipper`), and limits what is kept for it.
 
 The archive is the continuous backup for point-in-time restores. Uploading runs in its own process. Until a file is
 uploaded, a hard link keeps it on disk, even if the node has deleted it.
 
 Rule 1: Nothing that happens to the archive ends the node or holds up a client.
-Rule 2: Links keep the segments and tables that are not shipped yet. They are given up before the node would refuse
+Rule 2: Links keep the segments and tables that are not uploaded yet. They are given up before the node would refuse
 writes because of them. The archive then has a gap, and begins a new chain.
 """
 
@@ -48,7 +48,7 @@ PAUSE_S: Final = 1.0
 PAUSE_MAX_S: Final = 30.0
 """Before a child that has ended is started again. The pause doubles while children end sooner than this."""
 LAST_S: Final = 3.0
-"""How long a stop of the node waits until the rest is shipped."""
+"""How long a stop of the node waits until the rest is uploaded."""
 LINE_BYTES_MAX: Final = 4096
 GIVEN_UP: Final = "what waited for it took half of the free disk space, and was given up"
 
@@ -106,7 +106,7 @@ class ArchiveProcess:
                 await self._wait_for_reason(cluster)
 
     def close(self) -> None:
-        """Let the child ship what is left, once the log is synced and the sockets are closed."""
+        """Let the child upload what is left, once the log is synced and the sockets are closed."""
         if self._child is not None and self._channel is not None:
             self._channel.close()
             with suppress(subprocess.TimeoutExpired):

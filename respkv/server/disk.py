@@ -14,9 +14,9 @@ drop the records from memory, and an older read may not have seen them in the ta
 Rule 4: Errors are not handled: they end the process.
 Rule 5: The log is synced before RocksDB makes rows of a freeze durable, because they may have changed since the freeze
 began. Otherwise a power cut could keep a part of a command on several keys, and lose the log record with the rest.
-Moves and purges share RocksDB's write buffer with the freeze, so they do not end that buffer before the sync either.
-Rule 6: A purge begins after the small files of its turn are saved, because one of them has the stamp of the flush.
-Otherwise a crash could undo the flush for the keys in the log, but not for those in the tables.
+Moves and FLUSHDB share RocksDB's write buffer with the freeze, so they do not end that buffer before the sync either.
+Rule 6: Deleting flushed rows begins after the small files of its turn are saved, because one of them has the stamp of
+the flush. Otherwise a crash could undo the flush for the keys in the log, but not for those in the tables.
 """
 
 from __future__ import annotations
@@ -166,13 +166,13 @@ class Disk:
         self._frozen_position = 0
         """The position of the log when the latest batch of a freeze was made."""
         self._is_deletion_ending = False
-        """While a purge writes the tables out, each batch of a freeze may become durable at once."""
+        """While `delete_flushed` writes the tables out, each batch of a freeze may become durable at once."""
         self._range_deletions: _Queue[tuple[dict[range, bytes], trio.Event]] = _Queue()
         """(flush stamps, the end of the saves before them). They have their own task, because a freeze would store
-        later writes in their partitions while they waited for a long purge."""
+        later writes in their partitions while they waited for a long deletion."""
         self._deletions: _Queue[FlushedDeletion] = _Queue()
         self._flush_stamps: dict[range, bytes] = {}
-        """The latest stamp below which some partitions are to be purged."""
+        """The latest stamp below which some partitions are to be cleared."""
         self._loads: SimpleQueue[Load | None] = SimpleQueue()
         """None ends their threads."""
         self._loading = [threading.Lock() for _ in range(load_threads)]
@@ -414,7 +414,7 @@ class Disk:
         self._begin(self._deletions, waiting | delete_flushed)
 
     async def _delete_flushed(self, delete_flushed: FlushedDeletion) -> None:
-        """Delete the rows of some partitions below a stamp, unless a later purge takes over."""
+        """Delete the rows of some partitions below a stamp, unless a later deletion takes over."""
         runs = [(flushed, stamp, run) for flushed, (stamp, left) in delete_flushed.items() for run in left]
         for flushed, stamp, partitions in runs:
             first: bytes | None = b""

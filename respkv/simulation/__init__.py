@@ -45,8 +45,8 @@ Mixed seeds:
 
 `features`        the features that they draw, and which pairs of them have met in a run
 `mixed_scenario`  what a seed means with `--mixed`
-`stock`           keys that exceed memory, and the checks that a node which surveys does not overlook them
-`encounters`      counts what meets a survey, and crashes nodes that survey, copy or clean up
+`stock`           keys that exceed memory, and the checks that a node which scans does not overlook them
+`encounters`      counts what meets a startup scan, and crashes nodes that scan, copy or clean up
 `programs`        clients and operators that do one thing after the other
 `ledgers`         scripts and transactions with several writes, and the check that none runs halfway
 `unique_keys`     commands of several steps and changes of kind, and the check that "nothing was done" is true

@@ -1,10 +1,10 @@
-"""Counts what happens while a node surveys, copies or cleans up, and crashes nodes at those times.
+"""Counts what happens while a node scans, copies or cleans up, and crashes nodes at those times.
 
 That work takes a small part of a run, so faults at random times would hardly ever hit it.
 
-In most seeds, a node that starts with enough rows serves first and *surveys* its tables afterwards. The simulated disk
-gives the survey one to four rows at a time, so it lasts up to seconds. A `-LOADING` about uncounted keys fails the seed
-unless the node was surveying. At rest, all counts and hash trees must match the records.
+In most seeds, a node that starts with enough rows serves first and scans its tables afterwards. The simulated disk
+gives the startup scan one to four rows at a time, so it lasts up to seconds. A `-LOADING` about uncounted keys fails
+the seed unless the node was scanning. At rest, all counts and hash trees must match the records.
 """
 
 from __future__ import annotations
@@ -53,9 +53,9 @@ class Encounters:
         self._rng = random.Random(f"aimed crashes {world.scenario.seed}")
         self._crashes: Counter[Encounter] = Counter()
         self._figures: dict[tuple[int, int], dict[Encounter, object]] = {}
-        """By index and incarnation: what `_figures_of` returned after the last turn, if the node surveyed then."""
+        """By index and incarnation: what `_figures_of` returned after the last turn, if the node scanned then."""
         self._startup_scans: defaultdict[int, list[list[float]]] = defaultdict(list)
-        """When the surveys of each machine began, and when they were last seen."""
+        """When the scans of each machine began, and when they were last seen."""
         self.aims = False
         """Whether nodes are crashed now."""
         for process in world.processes:
@@ -142,7 +142,7 @@ class Encounters:
             world.start_again(process, after_s=self._rng.uniform(*DOWN_S))
 
     def check_loading(self, requests: Iterable[Request]) -> Iterator[str]:
-        """Check that a node which was said to be counting its keys was surveying during the request."""
+        """Check that a node which was said to be counting its keys was scanning during the request."""
         for request in requests:
             text = str(request.reply) if isinstance(request.reply, Exception) else ""
             if text.startswith("LOADING") and "count" in text:
@@ -153,7 +153,7 @@ class Encounters:
 
 
 def _figures_of(node: Node) -> dict[Encounter, object]:
-    """Return figures whose change during a survey is an encounter."""
+    """Return figures whose change during a startup scan is an encounter."""
     return {
         Encounter.STARTUP_SCAN_FLUSH: max(node.store.flush_stamps),
         Encounter.STARTUP_SCAN_EXPIRY: node.statistics.expired_keys,

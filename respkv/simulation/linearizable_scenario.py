@@ -74,7 +74,7 @@ def _draw(seed: int, *, nodes: int | None) -> Scenario:
     )
     scenario, kind = with_startup_scans(sometimes_with_backups(scenario)), rng.random()
     if "maxmemory" in scenario.directives and scenario.startup_scan_rows:
-        # A start reads the whole database if it seems to fit into memory, and then no survey follows.
+        # A start reads the whole database if it seems to fit into memory, and then no startup scan follows.
         scenario = replace(scenario.configured({"maxmemory": "500"}), memtable_bytes=1 << 9)
     if kind < 0.2:
         return _with_ring_changes(scenario, rng)

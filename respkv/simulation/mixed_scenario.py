@@ -272,7 +272,7 @@ def _with_slices(scenario: Scenario, rng: random.Random) -> Scenario:
 
 
 def _beyond_memory(scenario: Scenario, rng: random.Random) -> Scenario:
-    """Give the nodes more data than memory. Let nodes crash while they survey or move it."""
+    """Give the nodes more data than memory. Let nodes crash while they scan or move it."""
     features = scenario.features
     scenario = replace(
         with_startup_scans(scenario), stocked=STOCKED, memtable_bytes=min(scenario.memtable_bytes, 1 << 14)

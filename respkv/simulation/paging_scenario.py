@@ -7,8 +7,8 @@ Such a seed may also draw the following:
 - sizes: pages of two units, sections of 60 bytes, and one read in a turn.
 - memory: a freeze after each change. All stored units, and whole keys, leave memory after each turn. Requests wait as
   if the freeze were behind.
-- the disk: the tables take a batch long after it was built. Reads take time, until the checks at rest begin. A purge
-  finds flushed collections late.
+- the disk: the tables take a batch long after it was built. Reads take time, until the checks at rest begin.
+  `delete_flushed` finds flushed collections late.
 - deaths: a read fails, so the process ends in the middle of its turn. Or it dies between two batches of a freeze.
 - syncs: all differences go to scratch rows, and a delta has one entry. A copy refuses deltas once it remembers two
   removals.

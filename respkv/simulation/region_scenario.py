@@ -139,7 +139,7 @@ def _with_features(scenario: Scenario, rng: random.Random) -> Scenario:
 
 
 def _with_stock(scenario: Scenario, rng: random.Random) -> Scenario:
-    """Give some scenarios with restarts enough rows for a survey. The few keys of the clients are read at the start."""
+    """Give some scenarios with restarts enough rows for a scan. The few keys of the clients are read at the start."""
     keeps_keys = not (scenario.flushes or scenario.moves or scenario.factors or {"wipe", "empty"} & {*scenario.faults})
     keeps_keys = keeps_keys and scenario.directives["appendfsync"] != "no"
     if rng.random() >= 0.3 or not keeps_keys or DEADLY.isdisjoint(scenario.faults) or STOCKED in scenario.databases:

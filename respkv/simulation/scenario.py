@@ -130,12 +130,12 @@ class Scenario:
     cached_ratio: float = 0.0
     """How often the cache of the tables can answer for a key, so that a node need not wait for a read."""
     rows_before_serving: int = ROWS_BEFORE_SERVING
-    """With more rows than this, a node that starts surveys its tables while it serves."""
+    """With more rows than this, a node that starts scans its tables while it serves."""
     startup_scan_rows: int = 0
     startup_scan_read_s: float = 0.02
-    """If `startup_scan_rows` is not 0, a read of the survey returns only so many rows, and takes up to this time."""
+    """If `startup_scan_rows` is not 0, a read of the scan returns only so many rows, and takes up to this time."""
     aims_crashes: bool = False
-    """Whether nodes also crash just while they survey, copy or clean up (see `encounters`)."""
+    """Whether nodes also crash just while they scan, copy or clean up (see `encounters`)."""
     echoes: bool = False
     faults: tuple[str, ...] = ()
     """The kinds of fault that may happen: those of `faults`, and features that harm nodes. An empty tuple means a

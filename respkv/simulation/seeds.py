@@ -125,7 +125,7 @@ def draw_cached_ratio(seed: int) -> float:
 
 
 def with_startup_scans(scenario: Scenario) -> Scenario:
-    """Let most clusters serve before they have read their tables, and make those surveys last up to seconds."""
+    """Let most clusters serve before they have read their tables, and make those scans last up to seconds."""
     rng = random.Random(f"surveys {scenario.seed}")
     if rng.random() < 0.15:
         return scenario

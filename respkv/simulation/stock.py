@@ -1,7 +1,7 @@
 """The *stock*: keys that are written before the first fault, never change, and take twice `maxmemory`, if set.
 
-So records leave memory, and surveys, copies and cleanups have rows to work on. Clients read and count these keys, most
-often through a node that surveys.
+So records leave memory, and startup scans, copies and cleanups have rows to work on. Clients read and count these keys,
+most often through a node that scans.
 
 Rule 1: a read returns the value or an error. Only a fallback of a sloppy quorum may say that the key is missing.
 Rule 2: DBSIZE counts the stock, and RANDOMKEY finds a key, unless they fail.
@@ -32,7 +32,7 @@ KEYS: Final = tuple(b"S%d" % number for number in range(24))
 """The names are in no family of other clients (see `history`)."""
 STOCKING_S: Final = 10.0
 QUESTIONS: Final = 6
-"""About this many packets fit into the load, besides those to nodes that survey."""
+"""About this many packets fit into the load, besides those to nodes that scan."""
 LOOK_S: Final = 0.1
 
 

@@ -48,7 +48,7 @@ class World:
         self.outcast: tuple[int, float, float] | None = None
         """A node that was removed from the ring while it was cut off: its index, and when that began and ended."""
         self.restarted_at = 0.0
-        """When the last node starts again that was crashed during a survey, a copy or a cleanup."""
+        """When the last node starts again that was crashed during a startup scan, a copy or a cleanup."""
         self.effects = Effects()
         self.rng = random.Random(f"world {scenario.seed}")
         self.settings = scenario.settings()

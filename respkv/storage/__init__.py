@@ -1,7 +1,7 @@
 """What a node stores: its records in memory, and the formats of its log and its tables. Pure, except for `disk/`.
 
 Terms: the *tables* are RocksDB, and a *row* is one of its entries. A *freeze* writes the changed records to the tables.
-A *cold* record is only on disk. A *flush* is FLUSHALL or FLUSHDB. The *survey* is the scan that counts all rows after a
+A *cold* record is only on disk. A *flush* is FLUSHALL or FLUSHDB. The *startup scan* counts all rows after a
 start. A *turn* is one iteration of the event loop. To *reap* a tombstone is to purge it.
 
 `disk/`               the files themselves: the commit log, RocksDB and the data directory

@@ -18,7 +18,7 @@ from respkv.storage.freeze import HINTS_PARTITION, Row
 from respkv.storage.log_format import OWNER_BYTES
 
 _HELD = b"\xff"
-"""The record of a hint in the tables. It is above every stamp, so that FLUSHALL's purge of old records leaves it
+"""The record of a hint in the tables. It is above every stamp, so that FLUSHALL's deletion of old records leaves it
 alone."""
 ROW_OVERHEAD_BYTES = 64
 """What `max-hints-size` counts for a hint, in addition to its key and record."""

@@ -3,7 +3,7 @@
 Rule 1: A partition qualifies only if none of its rows is as new as the flush. A node can learn of a flush after it has
 stored later writes.
 Rule 2: A partition with the root of a large collection does not qualify, because only the root leads to its sections.
-Rule 3: Nothing is saved. Until a partition has been scanned from end to end, as the survey does after a start, it is
+Rule 3: Nothing is saved. Until a partition has been scanned from end to end, as the startup scan does, it is
 assumed to have had the newest stamp of all tables, and a root if the tables ever had one.
 """
 

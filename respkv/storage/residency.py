@@ -13,7 +13,7 @@ until the next freeze, so memory needs an empty entry for that key, or the old v
     some rows are unread                yes      no        no
 
 `unloads_dead` can be set in each state but the first. This class chooses the victims, and the store removes them.
-Rows are *unread* until the *survey*, a background scan after a start, has reached them (`node.upkeep.table_survey`).
+Rows are *unread* until the *startup scan* has reached them (`node.upkeep.table_survey`).
 
 Rule 1: Only this class assigns its fields. Requests read them directly, because a call would slow down each command.
 Rule 2: An unbounded store keeps no empty entries for deleted keys. So before the first record is unloaded, the store
@@ -21,7 +21,7 @@ adds those entries to each partition (`take_unchecked`).
 Rule 3: Lifting the limit loads nothing. The store stays bounded as long as any record is only in the tables.
 Rule 4: The following stay in memory: records that the tables lack or that a request waits for, the records of hidden
 partitions, and large collections before format 8.
-Rule 5: Counts and hash trees cover the keys in memory, and the rows that the survey has already read.
+Rule 5: Counts and hash trees cover the keys in memory, and the rows that the startup scan has already read.
 """
 
 from __future__ import annotations
@@ -49,7 +49,8 @@ ABSENT_BYTES_MAX: Final = 2 << 20
 SPARING_SHARE: Final = 8
 """While memory exceeds its limit by more than `limit // SPARING_SHARE`, recently used records are unloaded too."""
 STARTUP_SCAN_SHARE: Final = 8
-"""Once some records do not fit, the survey leaves `limit // SURVEY_SHARE` free, so that its rows displace no others."""
+"""Once some records do not fit, the startup scan leaves `limit // STARTUP_SCAN_SHARE` free, so that its rows displace
+no others."""
 
 
 class Residency:
@@ -78,10 +79,10 @@ class Residency:
         self.unloads_dead = False
         """Whether dead keys may leave memory even without `maxmemory` (see `node.upkeep.dead_keys`)."""
         self.has_unloaded_values = False
-        """Whether the limit has forced some live value to be only on disk. If not, the survey may still load all."""
+        """Whether the limit has forced some live value to be only on disk. If not, the scan may still load all."""
         self._has_unloaded = False
         self.unread: dict[int, int] = {}
-        """The partitions that the survey has not finished, each with the first key hash that it has not read."""
+        """The partitions that the startup scan has not finished, each with the first key hash that it has not read."""
         self._unread_sizes: dict[int, tuple[int, int, int]] = {}
         """For each partition in `unread`, estimates of its unread rows: their number, how many have a value, and the
         memory that those values would take."""
@@ -167,7 +168,7 @@ class Residency:
         assert self.bounded or self.resident, "rule 3: only a bounded store has records that are not in memory"
         assert self.bounded or not self.unloads_dead, "a store that unloads dead keys is bounded"
 
-    # --- the survey
+    # --- the startup scan
 
     def begin_startup_scan(self, partitions: Iterable[int]) -> None:
         """Note that all rows of these partitions are unread."""
@@ -185,7 +186,7 @@ class Residency:
     def advance_startup_scan(
         self, partition: int, next_hash: int, *, rows_count: int, keys_count: int, size: int
     ) -> None:
-        """Note that the survey has read a partition up to a hash. The other arguments describe its last batch."""
+        """Note that the startup scan has read a partition up to a hash. The other arguments describe its last batch."""
         ratio = (HASH_MAX - next_hash) / max(next_hash - self.unread[partition], 1)
         self.unread[partition] = next_hash
         if rows_count:
@@ -199,7 +200,7 @@ class Residency:
         self._derive()
 
     def startup_scan_bytes_max(self, memory_bytes_max: int) -> int:
-        """Return up to which size of the store the survey keeps rows in memory, given `maxmemory`."""
+        """Return up to which size of the store the startup scan keeps rows in memory, given `maxmemory`."""
         return (
             memory_bytes_max - memory_bytes_max // STARTUP_SCAN_SHARE if self.has_unloaded_values else memory_bytes_max
         )

@@ -82,7 +82,7 @@ def sweep(store: Store, partition: int) -> None:
 
 
 def ranges_with_flushed_rows(store: Store) -> dict[range, bytes]:
-    """Return the partitions in which the survey has met flushed rows, with their flush stamps."""
+    """Return the partitions in which the startup scan has met flushed rows, with their flush stamps."""
     stamps = store.flush_stamps
     return {
         run: stamp

@@ -1,10 +1,10 @@
 """Loads rows from the tables (RocksDB) into a `Store`. Pure.
 
 A row is loaded because a request needs its key (`cold`, `loaded`), because the node starts or takes over a partition
-(`warm`), or because the *survey*, a background scan, reads all rows to count them (`startup_scan`).
+(`warm`), or because the *startup scan* reads all rows to count them (`startup_scan`).
 
 Rule: Each row is added to the counts and to its hash tree exactly once, whichever of these paths reads it first.
-`residency` knows which rows the survey has not read yet.
+`residency` knows which rows the startup scan has not read yet.
 """
 
 from __future__ import annotations

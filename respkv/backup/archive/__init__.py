@@ -3,7 +3,7 @@
 A *chain* is a stretch of one node's log without a gap, stored as *pieces*. Its *bases* are snapshots of the node's
 tables, stored as *chunks*, from which the log can be replayed. Its *index* lists the bases, and the *standings*: the
 rings and configs that the node has had. A *moment* is a stamp of the hybrid clock, and *notes* are the log records with
-a node's clocks or state. A *hold* is a folder of hard links that keeps a node's files until they are shipped.
+a node's clocks or state. A *hold* is a folder of hard links that keeps a node's files until they are uploaded.
 docs/internals/moments.md has the other terms.
 
 Only child processes of nodes and the command line run this code, so it may block.

@@ -47,9 +47,9 @@ def is_base_due(index: ChainIndex, *, position: int, wall_ms: int) -> bool:
 
 
 def add_base(uploader: Uploader, *, wait_for_state: Callable[[int], StateNoted]) -> None:
-    """Store the chunks that the chain lacks, and add the base to the index. Raises what the shipper raises.
+    """Store the chunks that the chain lacks, and add the base to the index. Raises what the uploader raises.
 
-    `wait_for_state` makes the node log a state note after a log position, and returns once that note is shipped.
+    `wait_for_state` makes the node log a state note after a log position, and returns once that note is uploaded.
     """
     hold = hold_path(uploader.directory, ARCHIVE_BASE_HOLD)
     chunks = _Chunks(uploader)
@@ -76,7 +76,7 @@ def add_base(uploader: Uploader, *, wait_for_state: Callable[[int], StateNoted])
 
 
 class _Chunks:
-    """Stores each distinct chunk once, so that table files which have not changed are not shipped again."""
+    """Stores each distinct chunk once, so that table files which have not changed are not uploaded again."""
 
     def __init__(self, uploader: Uploader) -> None:
         self._storage = uploader.storage

@@ -25,7 +25,7 @@ from respkv.moments.notes import Clocks
 NEW_CLUSTER_MS: Final = 24 * 3_600_000
 """Up to this age, an empty cluster can count as the replacement of a lost one."""
 SILENT_MS: Final = 60_000
-"""A cluster that has shipped nothing for this long counts as ended."""
+"""A cluster that has uploaded nothing for this long counts as ended."""
 
 
 class Target(NamedTuple):
@@ -56,7 +56,7 @@ class Choice(NamedTuple):
     chains: Sequence[Chain]
     clocks: Clocks
     is_ragged: bool = False
-    """For `latest`: some nodes have shipped writes of the next seconds, but too few to restore them."""
+    """For `latest`: some nodes have uploaded writes of the next seconds, but too few to restore them."""
 
 
 class Reason(enum.Enum):
@@ -65,7 +65,7 @@ class Reason(enum.Enum):
     WHICH_CLUSTER = enum.auto()
     UNKNOWN_CHAIN = enum.auto()
     WHICH_CHAINS = enum.auto()
-    """Copies of directories have shipped beside the originals."""
+    """Copies of directories have uploaded beside the originals."""
     WHICH_OCCURRENCE = enum.auto()
     """Clocks have jumped around the wanted time. `Refusal.moments` lists the moments that the time can mean."""
     LATER_WRITES = enum.auto()

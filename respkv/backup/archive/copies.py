@@ -1,4 +1,4 @@
-"""Notices that a copy of a node's directory has shipped into the archive of the original. Pure.
+"""Notices that a copy of a node's directory has uploaded into the archive of the original. Pure.
 
 The copy has the same cluster, the same node id and the same log up to the time of copying. Nothing in the archive says
 which of the two is the original, so the user has to choose.

@@ -37,7 +37,7 @@ SILENCE_S: Final = 10.0
 
 
 class Ownership:
-    """Compares the chains of one node with the claims of its directory. Methods raise StorageAwayError."""
+    """Compares the chains of one node with the claims of its directory. Methods raise StorageUnreachableError."""
 
     def __init__(self, storage: Storage, directory: Path, place: Place) -> None:
         self.storage = storage

@@ -72,7 +72,7 @@ class _ChainTotals:
 
 
 class Retention:
-    """Applies the retention for one node. Methods raise StorageAwayError. No other thread may add a base meanwhile."""
+    """Applies the retention for one node. Methods raise StorageUnreachableError. No base may be added meanwhile."""
 
     def __init__(self, storage: Storage, place: Place, *, retention_s: int, clocks: Callable[[], NodeClocks]) -> None:
         self._storage = storage
@@ -96,8 +96,8 @@ class Retention:
     def make_room(self, uploader: Uploader | None) -> None:
         """Delete everything that has expired from a full storage.
 
-        `shipper` is None if the storage had no room to begin a chain. Raises DamageError if the shipper's chain had to
-        be given up.
+        `uploader` is None if the storage had no room to begin a chain. Raises DamageError if the uploader's chain had
+        to be given up.
         """
         chains = [
             each for each in chains_of(self._storage, self._place.cluster) if not uploader or each != uploader.chain
@@ -138,7 +138,7 @@ class Retention:
         return time_s <= self._now_s() - self._retention_s
 
     def _shorten_own(self, uploader: Uploader, *, is_full: bool) -> tuple[_ChainTotals, int]:
-        """Shorten the shipper's chain. Returns its totals, and how many objects were deleted.
+        """Shorten the uploader's chain. Returns its totals, and how many objects were deleted.
 
         Recent chunks of an unfinished base are kept for the next try, unless `is_full`.
         """
@@ -213,7 +213,7 @@ class Retention:
     def _end_if_stuck(self, uploader: Uploader, totals: _ChainTotals) -> None:
         """Give up the chain if a full storage has deadlocked it.
 
-        A new base needs the waiting log to be shipped, and that log needs room which only a new base would free.
+        A new base needs the waiting log to be uploaded, and that log needs room which only a new base would free.
         """
         with uploader.paused():
             if totals.end >= uploader.progress.position and self._is_tail_in_the_way(

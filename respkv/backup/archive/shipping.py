@@ -1,6 +1,6 @@
 """Adds the log of a running node to its chain.
 
-A *chain* is a stretch of one node's log without a gap. `Uploader` uploads ("ships") the log in pieces, maintains the
+A *chain* is a stretch of one node's log without a gap. `Uploader` uploads the log in pieces, maintains the
 chain's index, and saves its progress so that the next process can continue.
 
 Rule 1: A chain has no gap, and each of its segments begins with a clock note. Otherwise the node has run without notes,
@@ -10,7 +10,7 @@ records at the same positions.
 Rule 3: A standing is added to the index before the piece with its state note is stored. The chunks of a base are stored
 before the base is added to the index.
 Rule 4: Storing a piece again is harmless, even with a different end. Readers skip records that they have read.
-Rule 5: No answer of the storage ends a chain, because the log that is not shipped yet would be lost. The hold has a
+Rule 5: No answer of the storage ends a chain, because the log that is not uploaded yet would be lost. The hold has a
 copy of the index, which replaces the stored index if the two differ.
 """
 
@@ -54,7 +54,7 @@ from respkv.storage.log_format import LOG_CONFIRMED, SEGMENT_HEADER_BYTES
 FLUSHES_MAX: Final = 20
 """How many of the last flushes the index names."""
 CHECKED_PIECES_MAX: Final = 200
-"""How many of its latest pieces a shipper remembers, to notice pieces of another process among them."""
+"""How many of its latest pieces an uploader remembers, to notice pieces of another process among them."""
 
 
 class SecondWriterError(DamageError):
@@ -62,7 +62,7 @@ class SecondWriterError(DamageError):
 
 
 class Place(NamedTuple):
-    """The URL of an archive, and the cluster and the node that ship to it."""
+    """The URL of an archive, and the cluster and the node that upload to it."""
 
     url: str
     cluster: str
@@ -70,7 +70,7 @@ class Place(NamedTuple):
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """How far a chain is shipped. It is saved in the node's hold, so that the next process can continue."""
+    """How far a chain is uploaded. It is saved in the node's hold, so that the next process can continue."""
 
     place: Place
     chain: str
@@ -80,7 +80,7 @@ class Progress(msgspec.Struct, frozen=True):
     """The segment that has the last byte before `position`."""
     clocks: Clocks = Clocks(0, 0)
     has_base: bool = False
-    """Whether a piece was shipped after a base. Until then, no moment can be restored."""
+    """Whether a piece was uploaded after a base. Until then, no moment can be restored."""
     is_claimed: bool = False
     """Whether the directory has a claim on the chain and a copy of its index. Release 0.6.0 keeps neither."""
 
@@ -109,7 +109,7 @@ def _index_path(directory: Path) -> Path:
 
 
 def last_progress(directory: Path) -> Progress | None:
-    """Return the progress that an earlier process has saved, for whichever archive it shipped to."""
+    """Return the progress that an earlier process has saved, for whichever archive it uploaded to."""
     try:
         return msgspec.msgpack.decode(read_checked(_progress_path(directory)) or b"", type=Progress)
     except (DamageError, msgspec.DecodeError):
@@ -117,7 +117,7 @@ def last_progress(directory: Path) -> Progress | None:
 
 
 def saved_progress(directory: Path, place: Place) -> Progress | None:
-    """Return the progress that an earlier process has saved, if it shipped to the same place."""
+    """Return the progress that an earlier process has saved, if it uploaded to the same place."""
     progress = last_progress(directory)
     return progress if progress and progress.place == place else None
 
@@ -140,7 +140,7 @@ def give_up_chain(directory: Path) -> None:
 
 
 class Uploader:
-    """Ships a node's log to its chain. Methods raise StorageAwayError, and DamageError if the chain cannot go on.
+    """Uploads a node's log to its chain. Methods raise StorageUnreachableError, and DamageError if it cannot go on.
 
     One thread calls `upload`. Another one may read the attributes, and call the other methods.
     """
@@ -159,7 +159,7 @@ class Uploader:
         self.unnamed_chunks: set[str] = set()
         """The chunks that this process has stored for a base that is not complete yet."""
         self.state_noted = StateNoted(-1, Clocks(0, 0))
-        """The last state note that was shipped."""
+        """The last state note that was uploaded."""
         self._flush_stamps: dict[int, bytes] | None = None
         saved = saved_progress(directory, place)
         self.progress = self._begin(place) if saved is None else self._resume(saved)

@@ -104,7 +104,7 @@ class Tail(enum.IntEnum):
 
     NO_WRITES = 0
     RAGGED = 1
-    """Only writes within `LAG_MS`. If all nodes are lost at once, some have always shipped more than others."""
+    """Only writes within `LAG_MS`. If all nodes are lost at once, some have always uploaded more than others."""
     LATER_WRITES = 2
     """Writes more than `LAG_MS` later, or a part of a log that may contain such writes."""
 

@@ -231,7 +231,7 @@ class Sampler:
         if seen != self._holders.get(status.cluster.region, (None,))[0]:
             is_served = all(each.copies for each in status.regions if each.name == status.cluster.region)
             holders: Holders = []
-            # Only the page needs these two, and the user of `respkv metrics` may lack the rights.
+            # Only the page needs these two, and the user of `respkv metrics` may lack the permissions.
             with contextlib.suppress(redis.ResponseError):
                 ranges = ask("CLUSTER", "SLOTS") if status.cluster.is_distributed and is_served else []
                 holders = [(first, last, [entry[2].decode() for entry in nodes]) for first, last, *nodes in ranges]

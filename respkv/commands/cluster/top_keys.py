@@ -1,6 +1,6 @@
 """RESPKV HOT and RESPKV LARGE: ask all nodes for their hottest or largest keys, and merge the answers.
 
-`node.peers.top_keys` answers. Each node applies the rights of the user before it ranks its keys.
+`node.peers.top_keys` answers. Each node applies the permissions of the user before it ranks its keys.
 """
 
 from __future__ import annotations

@@ -556,7 +556,7 @@ def for_caller(client: Client | None, *, is_write: bool) -> list[bytes]:
 
 
 def with_permissions(client: Client | None, command: Command, words: list[bytes]) -> tuple[Command, list[bytes]]:
-    """Return what to run for a command, and its words. A script also needs to know the rights of its caller."""
+    """Return what to run for a command, and its words. A script also needs to know the permissions of its caller."""
     if client is None or not client.is_restricted or command.group != "scripting":
         return command, words
     caller = for_caller(client, is_write=command.is_write)

@@ -58,7 +58,7 @@ def _uses_only_its_keys(command: Command) -> bool:
 
 
 class Permissions:
-    """A fast check of a restricted user's rights on one connection. The general path reports refusals."""
+    """A fast check of a restricted user's permissions on one connection. The general path reports refusals."""
 
     __slots__ = ("_databases", "_prefixes", "_user")
 
@@ -176,8 +176,8 @@ class Shortcuts:
     def admit_quick(self, command: Command, key: bytes, mode: PortMode, *, is_restricted: bool) -> bool:
         """Return whether a command for the leader may take the quick way. `key` is its first key."""
         coordinator = self._coordinator
-        # Scripts and commands with patterns may use any key, so they need the rights and the causal contexts of their
-        # client.
+        # Scripts and commands with patterns may use any key, so they need the permissions and the causal contexts of
+        # their client.
         uses_others = command.keys.count_at > 0 or command.has_patterns
         if uses_others and (is_restricted or coordinator.local_actor.policy.is_used):
             return False

@@ -373,7 +373,7 @@ class Expiry:
     # --- keys that the timetable has left out
 
     def _is_time_to_sweep(self) -> bool:
-        # The survey enters the rows that are unread, and the number of rows is unknown until it has ended.
+        # The startup scan enters the rows that are unread, and the number of rows is unknown until it has ended.
         if self._key_counts.cold_timetable.complete_before_ms == NEVER_MS or self._store.residency.unread:
             return False
         return self._pace.begins_at_ms(self._rows_count()) <= self._turn.wall_ms

@@ -5,7 +5,7 @@ all, the store is *resident*, and memory alone answers.
 
 Rule 1: the scan only finds the keys. They are loaded like those of a request, because a scanned row may be outdated by
 the time it arrives.
-Rule 2: the store is complete only if no record has left memory since the first partition was read, and the survey
+Rule 2: the store is complete only if no record has left memory since the first partition was read, and the startup scan
 has nothing left to count.
 """
 

@@ -1,7 +1,8 @@
 """Reads the rows of the tables while the node serves, so that a start takes seconds however many keys there are. Pure.
 
-The *survey* gives each row to the store once. That rebuilds the counts of keys, the hash trees and the timetables, and
-fills memory. It also runs after a flush, for partitions whose tables may have records above the flush stamp.
+The *startup scan* gives each row to the store once. That rebuilds the counts of keys, the hash trees and the
+timetables, and fills memory. It also runs after a flush, for partitions whose tables may have records above the flush
+stamp.
 
 Rule 1: A partition that is unread is not empty. Its counts are too low and its tree is spoilt, so whoever needs them
 asks `Residency.unread` first.
@@ -26,7 +27,7 @@ SPARING_ROWS_PER_STEP: Final = 250
 
 
 class StartupScan:
-    """Surveys the unread partitions of the store."""
+    """Scans the unread partitions of the store."""
 
     def __init__(self, local: LocalNode, *, limit: RecordsLimit) -> None:
         self._local = local
@@ -34,10 +35,10 @@ class StartupScan:
         self._residency = local.store.residency
         self.is_under_way = False
         self.is_first = bool(self._residency.unread)
-        """Whether the survey after the start has not ended yet."""
+        """Whether the startup scan has not ended yet."""
         self._began = local.turn.now
         self._rows_count = 0
-        """How many rows the present survey has read."""
+        """How many rows the present scan has read."""
 
     def next_due(self) -> float:
         is_due = bool(self._residency.unread) or self.is_first
@@ -69,14 +70,14 @@ class StartupScan:
             is_sparing = local.background.pace().is_sparing and not local.turn.is_background
             rows_max = SPARING_ROWS_PER_STEP if is_sparing else ROWS_PER_STEP
             rows, next_hash = yield from local.rows.fetch_tables(partition, cursor, rows_max)
-            # A flush may have ended the survey of this partition, or begun it again.
+            # A flush may have ended the scan of this partition, or begun it again.
             if unread.get(partition) == cursor:
                 store_loading.startup_scan(
                     local.store, partition, rows, next_hash, memory_bytes_max=self._limit.bytes_max()
                 )
                 self._rows_count += len(rows)
             if rows:
-                # The node is not ready before its first survey has ended.
+                # The node is not ready before its first scan has ended.
                 yield from local.background.step(is_urgent=self.is_first)
         if self.is_first:
             self.is_first = False

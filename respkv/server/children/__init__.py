@@ -4,5 +4,5 @@
 `child`     sets up a child: its title, its priority, and its exit when the node dies
 `snapshot`  writes the RDB file for SAVE, BGSAVE and SYNC
 `share`     builds this node's share of a backup
-`shipper`   ships the commit log and the tables to the archive
+`shipper`   uploads the commit log and the tables to the archive
 """

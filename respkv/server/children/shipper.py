@@ -1,7 +1,7 @@
-"""The child process of a node that ships its log and its tables to the archive.
+"""The child process of a node that uploads its log and its tables to the archive.
 
 `server.archiving` starts it. Standard input is a socket, on which the child sends reports and asks whether it may
-write. When the node closes the socket or is killed, the child ships the log that is synced, and exits. If its *chain*
+write. When the node closes the socket or is killed, the child uploads the log that is synced, and exits. If its *chain*
 (the node's log in the archive, without a gap) cannot be continued, it exits with the reason, and the node restarts it.
 """
 
@@ -44,7 +44,7 @@ LAST_S: Final = 3.0
 CHECK_S: Final = 60.0
 """How often the child checks its stored index, and looks for a second writer."""
 RETRY_MAX_S: Final = 30.0
-"""The longest pause between two attempts to ship a base. Each attempt lists the whole chain."""
+"""The longest pause between two attempts to upload a base. Each attempt lists the whole chain."""
 PROBLEM_LEN_MAX: Final = 400
 DISK_MARGIN_BYTES: Final = 128 << 20
 COMPACTION_BYTES_MAX: Final = 2 << 30
@@ -62,7 +62,7 @@ AWAITS_SILENCE: Final = "this directory is a copy. It goes on in a few seconds, 
 
 
 class _Process:
-    """One thread ships the log, and another ships bases (copies of the tables), which can take hours."""
+    """One thread uploads the log, and another uploads bases (copies of the tables), which can take hours."""
 
     def __init__(self, directory: Path, place: Place, *, retention_s: int, may_ask_node: bool) -> None:
         self._directory = directory
@@ -211,7 +211,7 @@ class _Process:
         retention.delete_old(uploader)
 
     def _check_log(self) -> None:
-        """A base cannot be completed while the log is not shipped."""
+        """A base cannot be completed while the log is not uploaded."""
         if problem := self._problems["log"]:
             raise type(problem)(str(problem))
 
@@ -254,7 +254,7 @@ def main(*, may_ask_node: bool = True) -> None:
     retention_s, min_free_bytes = map(int, sys.argv[5:7])
     setproctitle(f"respkv archive {directory}")
     os.nice(NICENESS)
-    # systemd sends SIGTERM to all processes of a unit at once. The child has to ship the node's last writes.
+    # systemd sends SIGTERM to all processes of a unit at once. The child has to upload the node's last writes.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     threading.excepthook = lambda failure: _end(f"a bug: {failure.exc_value!r}")
     process = _Process(directory, place, retention_s=retention_s, may_ask_node=may_ask_node)
