@@ -247,15 +247,13 @@ class RingPaxos:
         # commands.
         turn, usual_s = self._cluster.turn, self._cluster.settings.request_timeout / 2000
         asked_at = turn.now
-        answers = yield VOTE.to(voters, proposal, timeout_s=min(usual_s * self._patience, ANSWER_S_MAX))
-        if None in answers.values():
+        answers = yield from VOTE.ask(voters, proposal, timeout_s=min(usual_s * self._patience, ANSWER_S_MAX))
+        if answers.missing:
             self._patience = min(2 * self._patience, PATIENCE_MAX)
         elif turn.now - asked_at < usual_s / 2:
             # Only after quick answers. Otherwise the second round with far voters would always time out.
             self._patience = 1
-        found = {
-            node: votes for node, votes in answers.items() if isinstance(votes, Votes) and votes.epoch == proposal.epoch
-        }
+        found = {node: votes for node, votes in answers.good.items() if votes.epoch == proposal.epoch}
         self._highest = max(self._highest, *(votes.promised[0] for votes in found.values()), 0)
         return found
 

@@ -45,9 +45,9 @@ def end_totals(coordinator: Coordinator, databases: Sequence[int]) -> Generator[
     """
     table = coordinator.table
     if table.has_regions:
-        answers = yield RENEW.to(sorted(table.reachable | {coordinator.me}), list(databases))
-        for stamp in answers.values():
-            if isinstance(stamp, int) and stamp <= highest_credible(coordinator.turn.wall_ms):
+        answers = yield from RENEW.ask(sorted(table.reachable | {coordinator.me}), list(databases))
+        for stamp in answers.good.values():
+            if stamp <= highest_credible(coordinator.turn.wall_ms):
                 coordinator.clock.absorb(stamp)
 
 

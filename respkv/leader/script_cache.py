@@ -250,9 +250,9 @@ class Texts:
         return [sha1 for sha1 in dict.fromkeys(wanted) if not self.knows(sha1)]
 
     def _ask(self, nodes: list[NodeId], lacking: list[bytes]) -> Steps:
-        answers = yield FETCH.to(nodes, lacking)
-        for node, texts in answers.items():
-            self._take_answer(node, texts)
+        answers = yield from FETCH.ask(nodes, lacking)
+        for texts in answers.good.values():
+            self._take_in(texts)
         return OK
 
     def _take_answer(self, _: NodeId, texts: Any) -> None:

@@ -245,13 +245,11 @@ def check_ranges(ranges: Sequence[Range], *, size: float = math.inf) -> None:
         raise ClientError("a range lies outside of the share")
 
 
-def reason_in(answer: object) -> str:
-    """Return why a node's answer to an RPC is a failure, or an empty string if it is a success."""
-    if answer is None:
+def reason_in(error: bytes | None) -> str:
+    """Return why an RPC to a node has failed. `error` is its answer, or None if that is missing."""
+    if error is None:
         return UNREACHABLE
-    if not isinstance(answer, bytes) or not answer.startswith(b"-"):
-        return ""
-    text = answer[1:].decode("utf-8", "replace").strip().removeprefix("ERR ")
+    text = error[1:].decode("utf-8", "replace").strip().removeprefix("ERR ")
     return "it runs an earlier release" if text == "unknown call" else text
 
 
@@ -265,10 +263,10 @@ def take_moment(backup: int, cluster: ClusterState, live: LiveNodes) -> Generato
     far, usable = live.far_members(), live.usable()
     members = sorted(cluster.ring.active, key=lambda node: (node != cluster.me, node in far, node))
     absent = {node: UNREACHABLE for node in members if node not in usable}
-    answers = yield BASE.to([node for node in members if node in usable], backup, timeout_s=BASE_S)
-    absent |= {node: reason for node, answer in answers.items() if (reason := reason_in(answer))}
+    bases = yield from BASE.ask([node for node in members if node in usable], backup, timeout_s=BASE_S)
+    absent |= {node: reason_in(bases.errors.get(node)) for node in bases.failed()}
     ready = [node for node in members if node not in absent]
-    stamp = _choose_moment(cluster, [answers[node][0] for node in ready])
-    answers = yield BUILD.to(ready, (backup, stamp), timeout_s=BASE_S)
-    absent |= {node: reason for node, answer in answers.items() if (reason := reason_in(answer))}
+    stamp = _choose_moment(cluster, [bases.good[node][0] for node in ready])
+    builds = yield from BUILD.ask(ready, (backup, stamp), timeout_s=BASE_S)
+    absent |= {node: reason_in(builds.errors.get(node)) for node in builds.failed()}
     return Moment(backup, stamp, [node for node in ready if node not in absent], absent)

@@ -80,12 +80,12 @@ def wait_for_regions(coordinator: Coordinator, wanted: int, *, deadline: float) 
         table, waited_s = coordinator.table, turn.now - began_at
         nodes = sorted(table.near & table.reachable)
         timeout_s = min(max(deadline - turn.now, PAUSE_MIN_S), coordinator.request_timeout_s)
-        answers = (yield UNACKNOWLEDGED.to(nodes, None, timeout_s=timeout_s)).values()
-        agree = all(isinstance(answer, Unacknowledged) and answer.reachable == nodes for answer in answers)
+        answers = yield from UNACKNOWLEDGED.ask(nodes, None, timeout_s=timeout_s)
+        agree = not answers.failed() and all(answer.reachable == nodes for answer in answers.good.values())
         if nodes and agree and _hold_all(nodes, table):
             confirmed.update(
                 region
                 for region in table.far_regions
-                if all(answer.ages_s.get(region, math.inf) < waited_s for answer in answers)
+                if all(answer.ages_s.get(region, math.inf) < waited_s for answer in answers.good.values())
             )
     return len(confirmed)

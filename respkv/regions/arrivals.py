@@ -11,7 +11,7 @@ Rule 2: Other regions are polled only while an expired key waits to be deleted, 
 from __future__ import annotations
 
 import math
-from typing import Any, Final
+from typing import Final
 
 from respkv.background.local_node import LocalNode
 from respkv.ids import NodeId
@@ -70,19 +70,19 @@ class FarArrivals:
     def _ask(self) -> Steps:
         table, returned_ms = self._local.table, self._returned_ms
         nodes = sorted(table.far_members.keys() & table.reachable)
-        answers = (yield UNACKNOWLEDGED.to(nodes, None)) if nodes else {}
+        answers = (yield from UNACKNOWLEDGED.ask(nodes, None)).good if nodes else {}
         self._ask_at = self._turn.now + max(PAUSE_S, PAUSE_PER_NODE_S * len(nodes))
         if returned_ms == self._returned_ms:
-            times_ms = [_delivered_ms(answer, table.region, asked=nodes) for answer in answers.values()]
+            times_ms = [_delivered_ms(answers.get(node), table.region, asked=nodes) for node in nodes]
             # Limit the result to this node's time, because the clock of a far node may be ahead.
             self._endings.arrived_ms = max(self._endings.arrived_ms, min([self._turn.wall_ms, *times_ms]))
             self._update()
         return b""
 
 
-def _delivered_ms(answer: Any, region: str, *, asked: list[NodeId]) -> int:
+def _delivered_ms(answer: Unacknowledged | None, region: str, *, asked: list[NodeId]) -> int:
     """Return the time before which a region has all writes of the node that has answered, or 0 if that is unknown."""
-    if not isinstance(answer, Unacknowledged) or not set(asked).issuperset(answer.reachable):
+    if answer is None or not set(asked).issuperset(answer.reachable):
         return 0
     age_ms = 1000 * max(answer.ages_s.get(region, math.inf), 0.0)
     return answer.wall_ms - math.ceil(age_ms) if age_ms < math.inf else 0

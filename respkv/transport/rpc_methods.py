@@ -2,7 +2,8 @@ r"""Declares RPCs: the name of each, and how its argument and its answer become 
 
     COUNT: Final = RpcMethod("count", argument=packed(list[int]), answer=packed(int))
 
-    answers = yield COUNT.to(nodes, [1, 2])         # the caller
+    answers = yield from COUNT.ask(nodes, [1, 2])   # the caller
+    total = sum(answers.good.values())
 
     def rpc_handlers(self) -> list[RpcHandler]:     # the part that serves it, which `node.wiring` lists
         return [COUNT.served_by(self._count)]
@@ -17,7 +18,7 @@ neither as bytes nor when it is decoded. The number 45 is that byte in msgpack, 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from typing import Any, Final, Generic, TypeVar
 
 import msgspec
@@ -72,6 +73,30 @@ class RpcHandler:
         self.serve = serve
 
 
+class Answers(Generic[T]):
+    """What the nodes have answered to one RPC. All fields keep the order of the step's result."""
+
+    def __init__(self, raw: Mapping[NodeId, Any]) -> None:
+        """`raw` is the result of an `Rpc` step."""
+        self.nodes: list[NodeId] = list(raw)
+        """All nodes that were asked."""
+        self.good: dict[NodeId, T] = {}
+        self.errors: dict[NodeId, bytes] = {}
+        self.missing: list[NodeId] = []
+        """The nodes whose answer did not come in time, or was malformed."""
+        for node, answer in raw.items():
+            if answer is None:
+                self.missing.append(node)
+            elif isinstance(answer, bytes) and answer.startswith(b"-"):
+                self.errors[node] = answer
+            else:
+                self.good[node] = answer
+
+    def failed(self) -> list[NodeId]:
+        """Return the nodes whose answer is an error or missing."""
+        return [node for node in self.nodes if node not in self.good]
+
+
 class RpcMethod(Generic[Argument, Answer]):
     """The declaration of an RPC."""
 
@@ -81,6 +106,32 @@ class RpcMethod(Generic[Argument, Answer]):
         self.decode_argument = argument.decode
         self.encode_answer = answer.encode
         self.decode_answer = answer.decode
+
+    def ask(
+        self,
+        nodes: Sequence[NodeId],
+        argument: Argument,
+        *,
+        timeout_s: float | None = None,
+        check: Callable[[Answer], None] | None = None,
+    ) -> Generator[Rpc, Any, Answers[Answer]]:
+        """Send the same argument to some nodes, and wait for their answers. The options are those of `to`."""
+        raw = yield self.to(nodes, argument, timeout_s=timeout_s, check=check)
+        return Answers(raw)
+
+    def ask_each(
+        self, arguments: Mapping[NodeId, Argument], *, timeout_s: float | None = None
+    ) -> Generator[Rpc, Any, Answers[Answer]]:
+        """Send each node an argument of its own, and wait for their answers."""
+        raw = yield self.to_each(arguments, timeout_s=timeout_s)
+        return Answers(raw)
+
+    def ask_node(
+        self, node: NodeId, argument: Argument, *, timeout_s: float | None = None
+    ) -> Generator[Rpc, Any, Answer | None]:
+        """Return the answer of one node, or None if it is an error or missing."""
+        answers = yield from self.ask([node], argument, timeout_s=timeout_s)
+        return answers.good.get(node)
 
     def to(
         self,

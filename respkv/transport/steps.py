@@ -45,7 +45,7 @@ class Write:
 class Rpc:
     """Call other nodes, or this one. Result: {node: answer}. The answer is None if it did not come in time.
 
-    `RpcMethod.to` makes this step.
+    `RpcMethod.to` makes this step. `RpcMethod.ask` also sorts its result into typed answers and failures.
     """
 
     nodes: Sequence[NodeId]

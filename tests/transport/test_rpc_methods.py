@@ -11,6 +11,16 @@ from respkv.transport.rpc_methods import NOTHING, RAW, RpcMethod, packed
 SUM = RpcMethod("sum", argument=packed(list[int]), answer=packed(int))
 
 
+def test_answers_are_sorted_into_good_ones_errors_and_missing_ones() -> None:
+    steps = SUM.ask(["a", "b", "c", "d"], [])
+    assert next(steps).nodes == ["a", "b", "c", "d"]
+    with pytest.raises(StopIteration) as ended:
+        steps.send({"d": None, "c": 45, "b": b"-ERR no\r\n", "a": 0})
+    answers = ended.value.value
+    assert list(answers.good.items()) == [("c", 45), ("a", 0)]
+    assert (answers.errors, answers.missing, answers.failed()) == ({"b": b"-ERR no\r\n"}, ["d"], ["d", "b"])
+
+
 def test_the_handler_decodes_what_the_caller_sends() -> None:
     step, handler = SUM.to_each({"a": [1, 2], "b": []}), SUM.served_by(print)
     assert (step.nodes, step.name, step.argument) == (["a", "b"], handler.name, {"a": b"\x92\x01\x02", "b": b"\x90"})

@@ -86,8 +86,7 @@ def respkv_key(request: Request) -> Steps:
     primaries = {node for nodes, count in lists for node in nodes[:count]}
     up = context.membership.up()
     reachable = [node for node in preference if node in up]
-    answers: dict[NodeId, Any] = yield KEY_STATE.to(reachable, key, check=_check_state)
-    held = {node: answer for node, answer in answers.items() if isinstance(answer, KeyState)}
+    held = (yield from KEY_STATE.ask(reachable, key, check=_check_state)).good
     for state in held.values():
         state.record = records.without_expired_value(state.record, now_ms)
     newest = reduce(merge, (state.record for state in held.values()), b"")
@@ -356,18 +355,16 @@ def respkv_repair(request: Request) -> Steps:
     usable = context.live.usable() & context.cluster.members
     unreached: set[NodeId] = set()
     if [word.upper() for word in words] == [b"STATUS"]:
-        answers = yield REPAIR_PROGRESS.to(sorted(usable), None)
+        answers = yield from REPAIR_PROGRESS.ask(sorted(usable), None)
     else:
         wanted = _parse_repair(context, words)
         unreached = _replicas_to_compare(context, wanted) - usable
-        answers = yield REPAIR.to(sorted(usable), wanted)
+        answers = yield from REPAIR.ask(sorted(usable), wanted)
     total = Progress()
-    for node, progress in answers.items():
-        if isinstance(progress, Progress):
-            for name in Progress.__struct_fields__:
-                setattr(total, name, getattr(total, name) + getattr(progress, name))
-        else:
-            unreached.add(node)
+    for progress in answers.good.values():
+        for name in Progress.__struct_fields__:
+            setattr(total, name, getattr(total, name) + getattr(progress, name))
+    unreached.update(answers.failed())
     report = {"is_done": total.pairs_done >= total.pairs, "total": total, "unreached": sorted(unreached)}
     return bulk(msgspec.json.encode(report))
 

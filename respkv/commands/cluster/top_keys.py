@@ -35,7 +35,7 @@ from respkv.keyspace.heat import NAME_BYTES_MAX, Counter
 from respkv.placement.ring import Placement
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import bulk
-from respkv.transport.rpc_methods import RpcMethod, packed
+from respkv.transport.rpc_methods import Answers, RpcMethod, packed
 from respkv.transport.steps import Steps
 
 T = TypeVar("T")
@@ -104,13 +104,13 @@ def respkv_hot(request: Request) -> Steps:
     context = request.context
     options = _options(request, {b"SECONDS": partial(_number, "SECONDS", SECONDS_MAX)})
     seconds = options.get(b"SECONDS", SECONDS_DEFAULT)
-    replies = yield HOT_KEYS.to(
+    replies = yield from HOT_KEYS.ask(
         _reachable(context),
         HotRequest(_scope(request, options), seconds),
         timeout_s=seconds + context.coordinator.request_timeout_s,
         check=lambda answer: _check_partitions(context, answer.counters),
     )
-    answers, gaps = _sort_out(context, replies, HotAnswer)
+    answers, gaps = replies.good, _gaps(context, replies)
     rates: dict[tuple[bytes, int], list[float]] = {}
     total_per_s = 0.0
     for answer in answers.values():
@@ -141,10 +141,10 @@ def respkv_large(request: Request) -> Steps:
     """Returns as JSON the keys of the cluster that have the most bytes, and those that have the most elements."""
     context, options = request.context, _options(request, {})
     scope, count = _scope(request, options), options.get(b"COUNT", COUNT_DEFAULT)
-    replies = yield LARGE_KEYS.to(
+    replies = yield from LARGE_KEYS.ask(
         _reachable(context), scope, check=lambda answer: _check_partitions(context, answer.keys)
     )
-    answers, gaps = _sort_out(context, replies, LargeAnswer)
+    answers, gaps = replies.good, _gaps(context, replies)
     gaps += [Gap(node, answer.gap) for node, answer in answers.items() if answer.gap]
     complete = {node for node, answer in answers.items() if not answer.gap}
     found = _from_best_replicas(context, answers, complete)
@@ -196,18 +196,16 @@ def _check_partitions(context: Context, keys: list[Counter] | list[Measured]) ->
         raise PeerProtocolError("names a partition that does not exist")
 
 
-def _sort_out(context: Context, replies: Mapping[NodeId, Any], form: type[T]) -> tuple[dict[NodeId, T], list[Gap]]:
-    """Return the answers, and why the other members have given none."""
-    answers = {node: reply for node, reply in replies.items() if isinstance(reply, form)}
+def _gaps(context: Context, replies: Answers[T]) -> list[Gap]:
+    """Return which members have given no answer, and why."""
     gaps = []
-    for node in dict.fromkeys([*members_by_id(context), *replies]):
-        reply = replies.get(node)
-        if reply is None:
-            gaps.append(Gap(node, "it did not answer in time" if node in replies else "it is down"))
-        elif node not in answers:
-            text = as_text(reply).strip().partition(" ")[2]
+    for node in dict.fromkeys([*members_by_id(context), *replies.nodes]):
+        if node in replies.errors:
+            text = as_text(replies.errors[node]).strip().partition(" ")[2]
             gaps.append(Gap(node, "it runs an earlier release" if text == "unknown call" else text))
-    return answers, gaps
+        elif node not in replies.good:
+            gaps.append(Gap(node, "it did not answer in time" if node in replies.missing else "it is down"))
+    return gaps
 
 
 def _replicas(context: Context, partition: int) -> list[NodeId]:

@@ -162,8 +162,8 @@ def function_stats(request: Request) -> Steps:
         "libraries_count": len(libraries),
         "functions_count": sum(len(library.functions) for library in libraries),
     }
-    answers = yield RUNNING.to(sorted({request.context.me, *request.context.live.usable()}), None)
-    found = [run for answer in answers.values() if isinstance(answer, list) for run in answer]
+    answers = yield from RUNNING.ask(sorted({request.context.me, *request.context.live.usable()}), None)
+    found = [run for answer in answers.good.values() for run in answer]
     running: dict[str, object] | None = None
     if found:
         milliseconds, words = max(found)

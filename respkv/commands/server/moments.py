@@ -89,8 +89,10 @@ def _live_members(request: Request) -> list[NodeId]:
 
 def _sizes(request: Request, backup: int) -> Steps:
     """Reply with JSON that has, for each live member, the size of its share (0 while it is built) or an error."""
-    answers = yield taking.SIZE.to(_live_members(request), backup, timeout_s=BASE_S)
-    return bulk(msgspec.json.encode({node: reason_in(answer) or answer[0] for node, answer in answers.items()}))
+    answers = yield from taking.SIZE.ask(_live_members(request), backup, timeout_s=BASE_S)
+    good, errors = answers.good, answers.errors
+    sizes = {node: good[node][0] if node in good else reason_in(errors.get(node)) for node in answers.nodes}
+    return bulk(msgspec.json.encode(sizes))
 
 
 def _parse_range(request: Request, word: bytes) -> tuple[NodeId, Range]:
@@ -108,11 +110,15 @@ def _read(request: Request, backup: int, ranges: list[tuple[NodeId, Range]]) -> 
     by_node: defaultdict[NodeId, list[Range]] = defaultdict(list)
     for node, each in ranges:
         by_node[node].append(each)
-    answers = yield taking.READ.to_each({node: (backup, each) for node, each in by_node.items()}, timeout_s=BASE_S)
-    for node, answer in answers.items():
-        if reason := reason_in(answer) or ("its answer is too short" if len(answer) != len(by_node[node]) else ""):
-            raise ClientError(f"node {node[:8]}: {reason}")
-    parts = {node: iter(answer) for node, answer in answers.items()}
+    answers = yield from taking.READ.ask_each(
+        {node: (backup, each) for node, each in by_node.items()}, timeout_s=BASE_S
+    )
+    for node in answers.nodes:
+        if node not in answers.good:
+            raise ClientError(f"node {node[:8]}: {reason_in(answers.errors.get(node))}")
+        if len(answers.good[node]) != len(by_node[node]):
+            raise ClientError(f"node {node[:8]}: its answer is too short")
+    parts = {node: iter(answer) for node, answer in answers.good.items()}
     return bulks([next(parts[node]) for node, _ in ranges])
 
 

@@ -34,7 +34,6 @@ from respkv.cluster.live_nodes import LiveNodes
 from respkv.commands.cluster.failover import STEP_DOWN, STEP_DOWN_TIMEOUTS
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.route_table import ranked_partitions
-from respkv.coordinator.rpc import is_error
 from respkv.engine.forwarding import Forwarding
 from respkv.errors import ClientError, Outcome, OverloadedError
 from respkv.ids import NodeId
@@ -347,8 +346,8 @@ class Handover:
         this node sent.
         """
         timeout_s = min(until - self._turn.now, self._coordinator.request_timeout_s / 2)
-        answers = yield UNFINISHED.to(self._peers(everywhere=everywhere), None, timeout_s=timeout_s)
-        return [None if is_error(answer) else answer for answer in answers.values()]
+        answers = yield from UNFINISHED.ask(self._peers(everywhere=everywhere), None, timeout_s=timeout_s)
+        return [answers.good.get(node) for node in answers.nodes]
 
     def rpc_handlers(self) -> list[RpcHandler]:
         return [UNFINISHED.served_by(self._serve), STEP_DOWN.served_by(self._serve_step_down)]

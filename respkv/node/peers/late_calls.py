@@ -79,10 +79,9 @@ class LateCalls:
             asked_at = turn.now
             # Just after its start, a node may receive RPCs before it can send to their caller. A request that is sent
             # then is lost.
-            answers = yield WAITS.to([peer], None, timeout_s=answer_s + far_peers.get(peer, 0.0))
+            answer = yield from WAITS.ask_node(peer, None, timeout_s=answer_s + far_peers.get(peer, 0.0))
             answer_s *= 2
-            answer = answers[peer]
-            awaited = set(answer) if isinstance(answer, list) and doubt.since <= asked_at else None
+            awaited = set(answer) if answer is not None and doubt.since <= asked_at else None
             if awaited is not None:
                 del self._doubts[peer]
             requests, doubt.requests = doubt.requests, []

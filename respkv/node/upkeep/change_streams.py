@@ -215,10 +215,10 @@ class ChangeStreams:
             return dict.fromkeys(databases, f"database {home} has no leader")
         leader, patterns = leaders[partition], {each: self._patterns[each] for each in changes.rescans}
         timeout_s = REPORT_TIMEOUTS * local.coordinator.request_timeout_s
-        answer = (yield REPORT.to([leader], (changes.names, patterns), timeout_s=timeout_s))[leader]
-        if isinstance(answer, dict):
+        answers = yield from REPORT.ask([leader], (changes.names, patterns), timeout_s=timeout_s)
+        if (answer := answers.good.get(leader)) is not None:
             return {each: answer[each] for each in databases if each in answer}
-        error = f"node {leader[:8]} does not answer" if answer is None else as_text(answer[1:].strip())
+        error = f"node {leader[:8]} does not answer" if answers.missing else as_text(answers.errors[leader][1:].strip())
         return dict.fromkeys(databases, error)
 
     def _end_report(self, errors: dict[int, str]) -> None:

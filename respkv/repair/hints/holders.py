@@ -18,7 +18,6 @@ from typing import Final
 import msgspec
 
 from respkv.coordinator.operations import Operations
-from respkv.coordinator.rpc import is_error
 from respkv.ids import NodeId
 from respkv.storage.hints import HintBook
 from respkv.transport.rpc_methods import NOTHING, RpcHandler, RpcMethod, packed
@@ -80,12 +79,12 @@ class HintHolders:
 
     def _ask(self) -> Steps:
         others = self._usable - {self._me}
-        answers = yield HINTS_HELD.to(sorted(others), None)
+        answers = yield from HINTS_HELD.ask(sorted(others), None)
         self._is_asking = False
         if self._due < math.inf:
             # A node has returned since this round began.
             return b""
-        held = {node: answer for node, answer in answers.items() if answer is not None and not is_error(answer)}
+        held = answers.good
         silent = frozenset(others - held.keys())
         unreachable = frozenset(node for answer in held.values() for node in answer.unreachable) & self._usable
         doubted, self._doubted = self._doubted | unreachable, unreachable

@@ -35,7 +35,6 @@ from respkv.background.local_node import LocalNode, delete_copies
 from respkv.background.pace import Arrears
 from respkv.config.shared_config import marked_nodes
 from respkv.consensus.ballots import writes_in
-from respkv.coordinator.rpc import is_error
 from respkv.databases import is_linearizable
 from respkv.datatypes.folding import FoldCandidates
 from respkv.ids import ACTOR_BYTES, NodeId
@@ -470,12 +469,12 @@ class Reaper:
     def _find_agreement(self, batch: _Batch) -> Generator[Step, Any, bool]:
         """Ask all members, and keep the candidates on which they agree. Returns whether any are left."""
         candidates = batch.candidates
-        answers = yield LOOK_RPC.to(batch.members, Look(batch.epoch, candidates), timeout_s=ANSWER_S)
-        agreements = list(answers.values())
-        for node, answer in answers.items():
-            if answer is None or is_error(answer) or len(answer) != len(candidates) + ACTOR_BYTES:
+        answers = yield from LOOK_RPC.ask(batch.members, Look(batch.epoch, candidates), timeout_s=ANSWER_S)
+        agreements = list(answers.good.values())
+        for node in answers.nodes:
+            if len(answers.good.get(node, b"")) != len(candidates) + ACTOR_BYTES:
                 self._obstacle = f"node {node[:8]} " + (
-                    "does not answer" if answer is None else "lacks data or disk space"
+                    "does not answer" if node in answers.missing else "lacks data or disk space"
                 )
                 return False
         living = [answer[-ACTOR_BYTES:] for answer in agreements]

@@ -36,7 +36,6 @@ from respkv.background.local_node import LocalNode
 from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.replica import check_records
 from respkv.coordinator.route_table import RouteTable
-from respkv.coordinator.rpc import is_error
 from respkv.datatypes.collection import Collection, identity_of
 from respkv.datatypes.elements.causal_context import FOLDER, context_of
 from respkv.datatypes.elements.receipts import RECEIPTS
@@ -205,8 +204,8 @@ class Shortening:
         """Ask the members about some keys, and shorten them. Returns whether the cluster is still calm."""
         local, keys = self._local, list(places)
         stamp = local.coordinator.clock.next()
-        answers = yield LOOK.to(self._members(), keys, timeout_s=ANSWER_S, check=partial(self._check, len(keys)))
-        if any(answer is None or is_error(answer) for answer in answers.values()):
+        answers = yield from LOOK.ask(self._members(), keys, timeout_s=ANSWER_S, check=partial(self._check, len(keys)))
+        if answers.failed():
             return False
         yield from local.when_loaded(keys, lambda: None)
         age_ms = self._ripe_age_ms()
@@ -214,14 +213,15 @@ class Shortening:
             return False
         # Commands that ran in this turn send their changes first.
         self._send_changes()
-        living = frozenset(seen.actor for seen in answers.values())
+        living = frozenset(seen.actor for seen in answers.good.values())
         ripe = self._ripe_stamp(age_ms)
         bases: dict[bytes, FoldBasis] = {}
         for index, key in enumerate(keys):
-            if self._has_seen(key, [seen.contexts[index] for seen in answers.values()]):
+            if self._has_seen(key, [seen.contexts[index] for seen in answers.good.values()]):
                 stored = table.whole.placements[local.store.partition(key)].stored
-                replicas = [answers[node] for node in stored if node in answers]
-                bases[key] = FoldBasis(stamp, living, ripe, [context_of(seen.contexts[index]) for seen in replicas])
+                replicas = [answers.good[node] for node in stored if node in answers.good]
+                contexts = [context_of(seen.contexts[index] or b"") for seen in replicas]
+                bases[key] = FoldBasis(stamp, living, ripe, contexts)
         self._raise_floors(list(bases), ripe)
         pairs = [(key, delta) for key, basis in bases.items() if (delta := self._fold(key, places[key], basis, folded))]
         if pairs:

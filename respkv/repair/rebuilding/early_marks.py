@@ -126,14 +126,14 @@ class EarlyMarks:
         local = self._local
         usable, ring, asked_round = local.live.usable(), local.cluster.ring, self._round
         absent = sorted(local.cluster.members - usable)
-        answers = yield COMPARE_WITHOUT.to(sorted(usable & local.cluster.members), Absence(absent, asked_round))
-        if not all(isinstance(answer, Readiness) for answer in answers.values()):
+        answers = yield from COMPARE_WITHOUT.ask(sorted(usable & local.cluster.members), Absence(absent, asked_round))
+        if answers.failed():
             return False
-        seen = [(node, answer.actor, answer.returns_count) for node, answer in sorted(answers.items())]
+        seen = [(node, answer.actor, answer.returns_count) for node, answer in sorted(answers.good.items())]
         self._round = xxh64_intdigest(msgspec.msgpack.encode((ring.epoch, absent, seen))) >> 1
         return (
             self._round == asked_round
-            and all(answer.is_compared for answer in answers.values())
+            and all(answer.is_compared for answer in answers.good.values())
             and local.live.usable() == usable
             and local.cluster.ring is ring
             and not self.obstacle()

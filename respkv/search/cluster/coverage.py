@@ -28,7 +28,6 @@ from msgspec.structs import replace
 
 from respkv.background.local_node import LocalNode
 from respkv.coordinator.route_table import RouteTable
-from respkv.coordinator.rpc import is_error
 from respkv.errors import ClientError, NoQuorumError, QuorumTimeoutError, error_from
 from respkv.ids import NodeId
 from respkv.search.cluster.catalog import Catalog
@@ -123,13 +122,12 @@ class Coverage:
                 for node, assignment in assignments.items()
             }
             missing: set[int] = set()
-            for node, answer in (yield method.to_each(questions, timeout_s=(QUERY_TIMEOUTS + 1) * timeout_s)).items():
-                if answer is not None and not is_error(answer):
-                    answers.append(answer)
-                    continue
+            replies = yield from method.ask_each(questions, timeout_s=(QUERY_TIMEOUTS + 1) * timeout_s)
+            answers.extend(replies.good.values())
+            for node in replies.failed():
                 missing |= unpack_partitions(assignments[node])
                 refused.pop(node, None)
-                refused[node] = _why(node, answer)
+                refused[node] = _why(node, replies.errors.get(node))
             if not missing:
                 return answers
             assignments = self._next_round(missing, refused, is_linearizable=is_linearizable)

@@ -22,7 +22,6 @@ from msgspec.structs import replace
 
 from respkv.background.local_node import LocalNode
 from respkv.config.shared_config import users_in
-from respkv.coordinator.rpc import is_error
 from respkv.errors import NoQuorumError, RefusalError
 from respkv.ids import NodeId
 from respkv.search.results import CursorCounts, Progress
@@ -142,9 +141,9 @@ class CursorStore:
 
     def fetch(self, number: int) -> Generator[Step, Any, dict[NodeId, Cursor]]:
         """Return the copies of a cursor by node (rule 2). Raises NoQuorumError if only silent nodes can have one."""
-        answers = yield FETCH.to([self._local.me, *self._peers()], (number, False))
-        copies = {node: answer[0] for node, answer in answers.items() if answer and not is_error(answer) and answer[0]}
-        if not copies and None in answers.values():
+        answers = yield from FETCH.ask([self._local.me, *self._peers()], (number, False))
+        copies = {node: cursor for node, (cursor, _) in answers.good.items() if cursor}
+        if not copies and answers.missing:
             raise NoQuorumError("a node that may have the cursor did not answer. Try again")
         return copies
 
@@ -153,10 +152,9 @@ class CursorStore:
         if (copy := self._copies.get(number)) and copy.rows:
             return copy.rows
         for node in holders:
-            answer = (yield FETCH.to([node], (number, True)))[node]
-            if answer and not is_error(answer) and answer[1]:
-                rows: Rows = answer[1]
-                return rows
+            answer = yield from FETCH.ask_node(node, (number, True))
+            if answer is not None and answer[1]:
+                return answer[1]
         raise NoQuorumError("no node with the rows of the cursor has answered. Try again")
 
     def has_connected_reader(self, cursor: Cursor, holders: list[NodeId]) -> Generator[Step, Any, bool]:
@@ -164,7 +162,7 @@ class CursorStore:
         reader = cursor.reader
         if reader is None or reader.node not in holders:
             return False
-        return (yield IS_CONNECTED.to([reader.node], reader))[reader.node] is True
+        return (yield from IS_CONNECTED.ask_node(reader.node, reader)) is True
 
     def save(self, cursor: Cursor, rows: Rows | None, holders: list[NodeId]) -> Generator[Step, Any, None]:
         """Store a new state (rules 1 and 3). `holders` are the nodes that have a copy."""
@@ -173,10 +171,12 @@ class CursorStore:
         others = [node for node in peers[start:] + peers[:start] if node not in holders]
         missing = COPIES - self._keep(cursor, rows)
         if known := [node for node in holders if node != me]:
-            missing -= list((yield KEEP.to(known, (cursor, None))).values()).count(True)
+            kept = yield from KEEP.ask(known, (cursor, None))
+            missing -= sum(kept.good.values())
         while missing > 0 and others and not cursor.is_deleted:
             asked, others = others[:missing], others[missing:]
-            missing -= list((yield KEEP.to(asked, (cursor, rows))).values()).count(True)
+            kept = yield from KEEP.ask(asked, (cursor, rows))
+            missing -= sum(kept.good.values())
 
     def keep_only(self, indexes: Container[tuple[int, bytes]]) -> None:
         """Forget the cursors of indexes that were dropped."""

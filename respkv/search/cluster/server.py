@@ -27,7 +27,6 @@ from typing import Any, Final
 from respkv.background.local_node import LocalNode
 from respkv.cluster import published
 from respkv.coordinator.route_table import RouteTable
-from respkv.coordinator.rpc import is_error
 from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, as_text
 from respkv.ids import NodeId
 from respkv.repair.hints.holders import HINTS_HELD
@@ -185,8 +184,8 @@ class IndexServer:
         peers = sorted(local.live.near() & local.membership.prompt() - {local.me})
         if not takes_stale and self._has_yet_to_meet(peers):
             raise self._refusal("may lack hinted writes", BEHIND)
-        answers = yield HINTS_HELD.to(peers, None, timeout_s=local.coordinator.request_timeout_s / 2)
-        if any(held is not None and not is_error(held) and local.me in held.owners for held in answers.values()):
+        answers = yield from HINTS_HELD.ask(peers, None, timeout_s=local.coordinator.request_timeout_s / 2)
+        if any(local.me in held.owners for held in answers.good.values()):
             self._changed_at = self._turn.now
             if not takes_stale:
                 raise self._refusal("lacks hinted writes", BEHIND)
