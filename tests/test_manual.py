@@ -57,6 +57,8 @@ CHANGES_ITS_ANSWER = re.compile(r"\b(?:INCR|(?:H|NUM)?INCRBY|ARRAPPEND|NX|DELUSE
 
 README_LINES_MAX = 150
 POINTER_LINES_MAX = 10
+ONLY_WITH_REGIONS = {"respkv_near_nodes", "respkv_near_nodes_counting"}
+"""Fields of INFO that the list of offers lacks. `test_reference.py` finds them on a node."""
 """For a page that only points to others: a README in a folder, or a page that has moved."""
 
 FOLDERS = (".ci", "conf", "docs", "respkv", "tests", "tools")
@@ -332,7 +334,7 @@ def test_fields_of_info_and_metrics_exist(page: Path) -> None:
     # The tests of upgrades compare this list with running nodes.
     offers = re.findall(r"^(?:info \w+|metric) (\w+)", (ROOT / "tests/upgrades/offers.txt").read_text(), re.MULTILINE)
     named = re.findall(r"(?<![\w/])respkv_\w*[a-z0-9]\b(?!\.py)", page.read_text())
-    assert sorted(set(named) - set(offers)) == []
+    assert sorted(set(named) - set(offers) - ONLY_WITH_REGIONS) == []
 
 
 @each_page

@@ -1,4 +1,4 @@
-"""Compare the manual's pages of errors and commands with the code."""
+"""Compare the manual's pages of errors, commands and INFO with the code."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ from collections.abc import Iterator
 from respkv.engine.spec import Command
 from respkv.engine.table import all_entries
 from respkv.errors import Outcome
-from tools.generate_readme import ROOT
+from tests.simulation.scene import Scene
+from tests.upgrades.offers import VARYING, listed
+from tools.generate_readme import ROOT, info_fields
 
 ONLY_BETWEEN_NODES = {"NOTYET"}
 
@@ -78,3 +80,18 @@ def only_raises(command: Command) -> bool:
 
 def test_commands_that_only_return_an_error_are_declared_as_unsupported() -> None:
     assert [command.name for command in all_entries() if command.unsupported != only_raises(command)] == []
+
+
+def test_each_own_field_of_info_has_one_line_and_each_line_a_field() -> None:
+    # The tests of upgrades compare this list with real nodes. Those have one region, so simulated ones add the rest.
+    shown = {line.split()[2] for line in listed() if re.match(r"info \w+ respkv_", line)}
+    (reply,) = Scene(regions="eu us").ask(0, "INFO everything")
+    assert isinstance(reply, bytes)
+    for name in re.findall(r"^respkv_\w+", reply.decode(), re.MULTILINE):
+        general = name
+        for pattern, replacement in (VARYING | {r"(?<=region_)us$": "NAME"}).items():
+            general = re.sub(pattern, replacement, general)
+        shown.add(general)
+    assert [name for name, _ in info_fields()] == sorted(shown), (
+        "write `# INFO name: Meaning.` where a field is defined"
+    )

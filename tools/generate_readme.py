@@ -153,6 +153,18 @@ def metrics_table() -> str:
     return _table("metric | type | meaning", [f"`{name}` | {kind} | {text}" for name, text, kind in sorted(families)])
 
 
+def info_fields() -> list[tuple[str, str]]:
+    """Return the names and meanings of respkv's own fields of INFO, from the comments `# INFO name: Meaning.`."""
+    source = "".join(path.read_text() for path in (ROOT / "respkv").rglob("*.py"))
+    found = re.findall(r"^ *# INFO (\w+): (.+)\.$", source, re.MULTILINE)
+    return sorted((f"respkv_{name}", meaning) for name, meaning in found)
+
+
+def info_table() -> str:
+    """Return respkv's own fields of INFO, with their meanings."""
+    return _table("field | meaning", [f"`{name}` | {meaning}" for name, meaning in info_fields()])
+
+
 def command_line_table() -> str:
     """Return the commands of `respkv`, with their exit codes."""
     return _table("command | what it does | exit codes", command_line.command_rows())
@@ -206,6 +218,7 @@ TABLES: dict[str, Callable[[], str]] = {
     "refused directives": refused_directives_table,
     "features": features_table,
     "metrics": metrics_table,
+    "fields of INFO": info_table,
     "commands of the command line": command_line_table,
     "options to connect": connection_options_table,
     "options of the commands": command_options_table,

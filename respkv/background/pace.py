@@ -281,6 +281,9 @@ class Background:
         self.foreground.beat(loop_is_late=loop_is_late, is_working=is_working)
         membership.publish(published.PACE, self._pace.beat(self.foreground, is_working=is_working))
 
+    # INFO pace_bytes_per_second: The rate that background work, such as repairs, may use at present.
+    # INFO foreground_p99_usec: The recent 99th percentile of clients' latency, which sets that rate. 0 if too few.
+    # INFO foreground_usual_p99_usec: The usual 99th percentile, with which the recent one is compared.
     def info(self) -> dict[str, int | str]:
         return {
             "pace_bytes_per_second": int(self.pace().rate),

@@ -138,6 +138,9 @@ class Archiving:
             published.ARCHIVE_ROLE, f"{self._role.value},{self._url_digest},{int(is_claiming)},{self._starts_ms}"
         )
 
+    # INFO archive: `off`, `starting`, `ok` or `failing`.
+    # INFO archive_age_s: How far the archive lags behind this node's writes, or empty without an archive.
+    # INFO archive_problem: Why the archive is failing, or empty.
     def info(self) -> dict[str, int | str]:
         state = self._state
         status = "off" if not self._is_on else "failing" if state.problem else "ok" if state.is_begun else "starting"

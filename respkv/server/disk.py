@@ -78,6 +78,14 @@ PRESSURE_INTERVAL_IDLE_S: Final = 2.0
 """While nothing is written. The first write ends the wait."""
 
 
+# INFO disk_keys_loaded_total: Keys read from RocksDB so far.
+# INFO disk_loads_waiting: Batches of keys that wait for a thread to read them from RocksDB.
+# INFO disk_scans_waiting: Scans of RocksDB that are queued.
+# INFO disk_rows_written_total: Rows written to RocksDB so far.
+# INFO disk_rows_scanned_total: Rows that scans have read from RocksDB so far.
+# INFO disk_write_stalls_total: Short pauses so far in which a write waited for RocksDB.
+# INFO disk_flushes_total: Times so far that RocksDB's write buffers were flushed, so that the log could shrink.
+# INFO disk_free_bytes: Free space on the disk.
 @dataclass(frozen=True, slots=True)
 class DiskStatistics:
     """Counters since the start of the process."""

@@ -74,6 +74,8 @@ class DirectRows:
         self._read = read
         self._write = write
 
+    # INFO direct_rows_written_total: Rows so far that moves and rebuilds wrote straight to disk, bypassing memory.
+    # INFO direct_rows_deleted_total: Rows so far that were deleted straight from disk, bypassing memory.
     def figures(self) -> dict[str, int]:
         """Return the fields for INFO."""
         return {"direct_rows_written_total": self.written_total, "direct_rows_deleted_total": self.deleted_total}

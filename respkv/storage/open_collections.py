@@ -137,6 +137,12 @@ class OpenCollections:
             self.stored.is_paging = True
             self.measure_all()
 
+    # INFO sections_read: Sections of large collections read from disk so far.
+    # INFO sections_read_bytes: Size of the sections read from disk so far.
+    # INFO sections_dropped_from_memory: Sections unloaded from the cache so far.
+    # INFO sections_cached_bytes: Memory of the cached sections.
+    # INFO sections_changed_bytes: Memory of the changed sections that are not in RocksDB yet.
+    # INFO collections_lagging: Large collections that accept no changes from their leaders until they are repaired.
     def figures(self) -> dict[str, int]:
         """Return the fields for INFO."""
         return {

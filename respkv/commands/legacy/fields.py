@@ -39,6 +39,12 @@ def publish_ring_hash(membership: Membership, ring: Ring) -> None:
     membership.publish(RING_HASH, ring_hash(ring))
 
 
+# INFO hinted_handoff: The directive `hinted-handoff`.
+# INFO resize: The progress of a change of N, or empty.
+# INFO changing: 1 while a change of the quorums or of N is under way.
+# INFO pairs_marked: Replicas that missed writes of this node, got no hints, and were not compared with it since.
+# INFO ring_hash: A hash of the ring, equal on all nodes that agree on it.
+# INFO ring_conflicts: Live nodes with another ring of the same epoch, after both sides of a partition recovered.
 def info_fields(context: Context, section: str) -> dict[str, Any]:
     """Return further fields of a section of INFO, without their prefix."""
     if section == "quorum":

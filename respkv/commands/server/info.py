@@ -127,6 +127,7 @@ def _cluster(context: Context, mode: PortMode | None = None) -> Fields:
     return {"cluster_enabled": int((mode or context.modes.usual).name == CLUSTER)}
 
 
+# INFO version: The release of respkv.
 def _server(context: Context, mode: PortMode | None = None) -> Fields:
     facts, turn, mode = context.facts, context.turn, mode or context.modes.usual
     uptime_s = int(turn.now - context.started)

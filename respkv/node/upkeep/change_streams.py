@@ -248,6 +248,13 @@ class ChangeStreams:
         has_work = self.backlog.is_waiting() or self.backlog.sent is not None
         return self._local.turn.now - self._failing_since if self._failing_since is not None and has_work else 0.0
 
+    # INFO change_stream_backlog_names: Names of changed keys that this node has not reported to their streams yet.
+    # INFO change_stream_backlog_bytes: Memory of the names that are not reported yet.
+    # INFO change_stream_backlog_age_ms: The age of the oldest change that is not reported yet. An upper bound.
+    # INFO change_stream_stalled_ms: For how long this node's reports to change streams have been failing.
+    # INFO change_stream_last_error: Why the reports to change streams fail, or empty.
+    # INFO change_stream_reported_names: Names of changed keys reported so far.
+    # INFO change_stream_rescans: Times so far that this node told the consumers of a stream to scan again.
     def figures(self) -> dict[str, int | str]:
         """Return the fields for INFO."""
         backlog = self.backlog

@@ -214,6 +214,10 @@ class DeadKeys:
             text = published.encode_dead_keys(published.DeadKeys(count, size, self._disk_left_s()))
         self._local.membership.publish(published.DEAD_KEYS, text)
 
+    # INFO dead_keys: Tombstones, and expired collections that have to stay.
+    # INFO dead_keys_memory_bytes: Memory of the tombstones and expired collections.
+    # INFO dead_keys_disk_left_s: Time until tombstones fill the disk at their present growth, or empty.
+    # INFO dead_keys_kept_because: Why all tombstones have to wait for the nodes that are down, or empty.
     def figures(self) -> dict[str, int | str]:
         left_s = self._disk_left_s()
         return {

@@ -181,6 +181,8 @@ class Expiry:
             max(self.due, self._turn.now + (first_ms - self._turn.wall_ms) / 1000) if first_ms < NEVER_MS else math.inf
         )
 
+    # INFO expiry_behind_ms: How late the removal of expired keys is. Clients never see those keys.
+    # INFO expiry_timetable_bytes: Memory of the names of expiring keys that are only on disk.
     def figures(self) -> dict[str, int | str]:
         cold = self._key_counts.cold_timetable
         return {

@@ -58,6 +58,8 @@ class StartupScan:
         left_count = self._residency.unread_rows_count()
         return max(100 * left_count // max(left_count + self._rows_count, 1), 1)
 
+    # INFO survey_percent_left: What remains of the startup scan, in percent.
+    # INFO surveying_since_start: 1 until the first startup scan has ended.
     def info(self) -> dict[str, int]:
         return {"survey_percent_left": self.percent_left(), "surveying_since_start": int(self.is_first)}
 

@@ -84,6 +84,15 @@ class ExchangeFailedError(Exception):
     """The exchange cannot continue."""
 
 
+# INFO exchanges: Anti-entropy comparisons with another node so far.
+# INFO exchanges_failed: Anti-entropy comparisons so far that failed.
+# INFO exchange_bytes: Size of the requests and answers of anti-entropy so far.
+# INFO partitions_compared: Partitions compared by anti-entropy so far.
+# INFO partitions_differed: Compared partitions so far whose Merkle trees differed.
+# INFO partitions_repaired: Differing partitions so far whose repair was completed.
+# INFO keys_compared: Keys compared by anti-entropy so far.
+# INFO keys_repaired: Records so far that this node lacked, and got by anti-entropy.
+# INFO keys_given: Records so far that other nodes lacked, and got from this one by anti-entropy.
 class ExchangeStats(msgspec.Struct):
     """What one exchange has done, or all exchanges since the start of the process. INFO shows these names."""
 

@@ -198,6 +198,12 @@ class AntiEntropy:
         exchange = self._exchange
         return exchange is not None and (exchange.has_begun or (exchange.peer == peer and self._local.me < peer))
 
+    # INFO pairs: Nodes with which this node compares its data in anti-entropy.
+    # INFO nodes_behind: Reachable members that are known to lack writes, until hints or anti-entropy bring them.
+    # INFO tree_changes_waiting: Changes that are not in the Merkle trees yet.
+    # INFO tree_leaves_corrected: Leaves of Merkle trees so far that were found wrong and recomputed.
+    # INFO tree_partitions_unread: Partitions whose Merkle trees have to be built again.
+    # INFO compared_with_ID_unix_ms: When the last complete comparison with that node ended, as Unix time, or 0.
     def info(self) -> dict[str, int | str]:
         store = self._local.store
         fields: dict[str, int | str] = {

@@ -193,6 +193,13 @@ class Reaper:
         """Return how many batches may be in flight. Each asks all members, so the farthest member decides."""
         return ASKING_MAX * max(map(self._local.pace_for, self._local.table.far_members), default=1)
 
+    # INFO tombstones_reaped: Tombstones purged so far.
+    # INFO siblings_settled: Records so far whose version vectors were shortened.
+    # INFO reaping_unconfirmed: Purges put off so far because not all replicas confirmed the record.
+    # INFO reaping_waits: What blocks the purging of tombstones, or empty.
+    # INFO reaping_under_way: Records that are being purged or shortened.
+    # INFO remains: Tombstones to purge and version vectors to shorten, in memory. Restarts also raise the count.
+    # INFO remains_on_disk: Tombstones to purge and version vectors to shorten that are only on disk.
     def figures(self) -> dict[str, int | str]:
         key_counts = self._local.store.key_counts
         in_memory, on_disk = key_counts.reapable_count, key_counts.cold_reapable.count()

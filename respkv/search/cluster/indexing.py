@@ -138,6 +138,13 @@ class Indexing:
         defined = set(self.catalog.defined)
         return (set(), defined) if self._import_problem else (defined, set())
 
+    # INFO indexes: Search indexes that are defined.
+    # INFO index_aliases: Aliases of search indexes.
+    # INFO indexes_building: Search indexes that this node is building.
+    # INFO indexes_building_since_start: Search indexes that this node has been building since it started.
+    # INFO indexes_lacking: Search indexes that this node has given up.
+    # INFO index_bytes: Memory of the search indexes.
+    # INFO index_backlog: Changed keys that are not indexed yet.
     def info(self) -> dict[str, int]:
         """Return the fields of INFO."""
         defined, indexes = self.catalog.defined, self.parts and self.parts.indexes

@@ -163,6 +163,13 @@ class CommitLog:
     def size_bytes(self) -> int:
         return sum([segment.size_bytes for segment in list(self._segments)])
 
+    # INFO disk_log_position: The end of the commit log, as an offset in bytes.
+    # INFO disk_log_synced_position: The offset in bytes up to which the commit log is synced to disk.
+    # INFO disk_log_segments_count: Files of the commit log.
+    # INFO disk_log_bytes_on_disk: Size of the commit log.
+    # INFO disk_log_appends_total: Appends to the commit log so far.
+    # INFO disk_log_appended_bytes_total: Data appended to the commit log so far.
+    # INFO disk_log_syncs_total: Syncs of the commit log so far.
     def statistics(self) -> dict[str, int]:
         """Figures for INFO. The totals count from the start of the process."""
         return {

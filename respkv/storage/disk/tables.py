@@ -415,6 +415,15 @@ class Tables:
         """
         return min(self.size_bytes() + coming_bytes, _COMPACTION_BYTES_MAX)
 
+    # INFO disk_tables_rows_estimate: RocksDB's estimate of its number of rows.
+    # INFO disk_tables_bytes_on_disk: Size of RocksDB's files.
+    # INFO disk_tables_write_buffer_bytes: Memory of RocksDB's write buffers.
+    # INFO disk_tables_block_cache_bytes: Memory of RocksDB's block cache.
+    # INFO disk_tables_index_bytes: Memory of the indexes and filters of RocksDB's files.
+    # INFO disk_tables_level0_files_count: Files at level 0 of RocksDB. Many mean that compaction is behind.
+    # INFO disk_tables_pending_compaction_bytes: RocksDB's estimate of the data that compaction has to rewrite.
+    # INFO disk_tables_extra_files_count: Files that RocksDB keeps open beyond its reserved file descriptors.
+    # INFO disk_tables_is_stalled: 1 while RocksDB holds back writes.
     def statistics(self) -> dict[str, int]:
         """Figures for INFO."""
         return {
