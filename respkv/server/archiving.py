@@ -28,7 +28,7 @@ from respkv.config.archive_url import is_bucket
 from respkv.config.settings import Settings
 from respkv.engine.archiving import Report
 from respkv.errors import ConfigurationError
-from respkv.node.turns import THREAD_ENDED
+from respkv.node.turns import ThreadEnded
 from respkv.server.children.launch import command_of
 from respkv.server.sockets import Sockets
 from respkv.storage.disk.directory import state_path
@@ -119,7 +119,7 @@ class ArchiveProcess:
         return ring.cluster.hex() if ring.epoch else ""
 
     def _report(self, report: Report) -> None:
-        self._sockets.post((THREAD_ENDED, partial(self._sockets.node.context.archiving.on_report, report)))
+        self._sockets.post(ThreadEnded(partial(self._sockets.node.context.archiving.on_report, report)))
 
     def _answer(self, report: Report, channel: socket.socket) -> None:
         archiving = self._sockets.node.context.archiving
@@ -168,7 +168,7 @@ class ArchiveProcess:
                 if not (line := channel.recv(LINE_BYTES_MAX)):
                     break
                 report = msgspec.json.decode(line, type=Report)
-                self._sockets.post((THREAD_ENDED, partial(self._answer, report, channel)))
+                self._sockets.post(ThreadEnded(partial(self._answer, report, channel)))
         scope.cancel()
 
     async def _wait_for_reason(self, cluster: str) -> str:

@@ -9,7 +9,7 @@ Rule 1: `obey` writes the log before the frames and replies of the turn are sent
 `run`.
 Rule 2: Calls that hold the GIL (writing and scanning tables) run on the event loop in short batches. Calls that release
 it (sync, reads of single keys, flushes, compactions) run in threads. Syncs and loads have threads of their own.
-Rule 3: WRITTEN_OUT is reported after the results of all reads that began before `write_out` ended. The node may then
+Rule 3: `WrittenOut` is reported after the results of all reads that began before `write_out` ended. The node may then
 drop the records from memory, and an older read may not have seen them in the tables.
 Rule 4: Errors are not handled: they end the process.
 Rule 5: The log is synced before RocksDB makes rows of a freeze durable, because they may have changed since the freeze
@@ -36,16 +36,16 @@ import trio
 
 from respkv.errors import DamageError, StorageError
 from respkv.node.turns import (
-    FLUSHED_ROOTS,
-    LOADED,
-    LOG_DURABLE,
-    PRESSURE,
-    SAVED,
-    SCANNED,
-    TABLES_MEMORY,
-    WRITTEN_OUT,
     Arrival,
     Departures,
+    FlushedRoots,
+    Loaded,
+    LogDurable,
+    Pressure,
+    Saved,
+    Scanned,
+    TablesMemory,
+    WrittenOut,
 )
 from respkv.server.compactions import Compactions
 from respkv.storage.disk.directory import pack_watermark, state_path
@@ -333,7 +333,7 @@ class Disk:
                 return
             self._log.sync()
             self._crash_hook("after_sync")
-            self._report((LOG_DURABLE, turn))
+            self._report(LogDurable(turn))
 
     async def _drop(self, segment: int) -> None:
         self._crash_hook("before_drop")
@@ -393,7 +393,7 @@ class Disk:
         for lock in self._loading:
             with lock:
                 pass  # Rule 3.
-        self._report((WRITTEN_OUT,))
+        self._report(WrittenOut())
 
     async def _write(self, write: Callable[[], bool]) -> float:
         """Write as soon as RocksDB accepts it. Returns how much processor time writing took."""
@@ -433,7 +433,7 @@ class Disk:
                 roots: list[tuple[int, bytes]] = []
                 following = self._tables.delete_below(stamp, partitions, first=first, rows_max=BATCH_ROWS, roots=roots)
                 if roots:
-                    self._post((FLUSHED_ROOTS, roots))
+                    self._post(FlushedRoots(roots))
                 if following == first:
                     await trio.sleep(STALL_PAUSE_S)
                 first = following
@@ -473,7 +473,7 @@ class Disk:
             records += self._tables.get_many(keys[start : start + KEYS_PER_LOAD])
         start = 0
         for token, asked in loads:
-            self._report((LOADED, token, records[start : start + len(asked)]))
+            self._report(Loaded(token, records[start : start + len(asked)]))
             start += len(asked)
 
     def _next_load(self) -> Load | None:
@@ -490,7 +490,7 @@ class Disk:
         read, (token, partition, first_hash, limit) = job
         rows, next_hash = await self._guarded(self._scan_in_batches(partition, first_hash, limit))
         self._rows_scanned_total += len(rows)
-        self._post((SCANNED, token, rows, next_hash))
+        self._post(Scanned(token, rows, next_hash))
         self._end_read(read)
 
     async def _scan_in_batches(
@@ -526,16 +526,16 @@ class Disk:
         name, content, saved = job
         await trio.to_thread.run_sync(write_atomic, state_path(self._directory, name), content, limiter=self._threads)
         saved.set()
-        self._post((SAVED, name))
+        self._post(Saved(name))
 
     async def _watch_pressure(self) -> None:
         position, told_bytes = -1, 0
         while True:
             self._free_bytes = await trio.to_thread.run_sync(free_disk_bytes, self._directory, limiter=self._threads)
-            self._post((PRESSURE, self.room_bytes()))
+            self._post(Pressure(self.room_bytes()))
             if (memory_bytes := self._tables.memory_bytes()) != told_bytes:
                 told_bytes = memory_bytes
-                self._post((TABLES_MEMORY, memory_bytes))
+                self._post(TablesMemory(memory_bytes))
             position, last_position = self._log.position, position
             if position == last_position and self.is_quiet:
                 self._next_write = written = trio.Event()

@@ -121,10 +121,10 @@ async def _keep_link(peers: Peers, target: _Target, scope: trio.CancelScope) -> 
                     complaint = reason
                     peers.sockets.on_event("warning", f"no link to {address.host}:{address.cluster_port}: {reason}")
                 if isinstance(error, DuplicateIdError):
-                    peers.sockets.post((turns.ID_TAKEN,))
+                    peers.sockets.post(turns.IdTaken())
                 elif isinstance(error, OtherClusterError):
                     place = host_and_port(address.host, address.port)
-                    peers.sockets.post((turns.OTHER_CLUSTER, place, isinstance(error, AdoptedApartError)))
+                    peers.sockets.post(turns.OtherCluster(place, has_same_lineage=isinstance(error, AdoptedApartError)))
             else:
                 complaint, refusals = "", 0
                 pause.reset()

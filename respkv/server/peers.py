@@ -303,7 +303,7 @@ class OutgoingLink(Channel):
         told = self.queued_bytes if self.queued_bytes > LONG_BYTES else 0
         if told != self._told_bytes:
             self._told_bytes = told
-            self._peers.sockets.arrivals.append((turns.PEER_BACKLOG, self.peer, told))
+            self._peers.sockets.arrivals.append(turns.PeerBacklog(self.peer, told))
 
 
 class Peers:
@@ -417,7 +417,7 @@ class Peers:
         self.sockets.make_room()
         self.links[link.peer] = link
         self.sockets.add(link)
-        self.sockets.post((turns.PEER_OPENED, link.peer))
+        self.sockets.post(turns.PeerOpened(link.peer))
 
     def close_link(self, link: OutgoingLink, reason: str) -> None:
         if self.links.get(link.peer) is link:
@@ -426,11 +426,11 @@ class Peers:
             # deliver them later.
             drop_unsent_on_close(link.socket)
             self.sockets.remove(link)
-            self.sockets.post((turns.PEER_CLOSED, link.peer, reason))
+            self.sockets.post(turns.PeerClosed(link.peer, reason))
             link.closed.set()
             link.wants_dialler.set()
 
     def refused(self, peer: NodeId) -> None:
         """Tell the failure detector that a peer refuses connections, unless it is linked through another address."""
         if peer not in self.links:
-            self.sockets.post((turns.PEER_CLOSED, peer, "refused"))
+            self.sockets.post(turns.PeerClosed(peer, "refused"))

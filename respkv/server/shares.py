@@ -16,7 +16,7 @@ import trio
 
 from respkv.errors import ClientError, StorageError
 from respkv.moments.taking import Build, Drop, MakeBase, OnResult, Order, Range, Read
-from respkv.node.turns import THREAD_ENDED, Arrival
+from respkv.node.turns import Arrival, ThreadEnded
 from respkv.server.children.launch import run_child
 from respkv.server.crashes import first_of
 from respkv.storage.disk.holds import HOLDS_NAME, hold_path, link_log, make_base
@@ -69,7 +69,7 @@ class ShareFiles:
             result = await self._carry_out(order, hold_path(self._directory, f"{_PREFIX}{order.backup}"))
         except* (OSError, StorageError) as errors:
             result = ClientError(str(first_of(errors)))
-        self._post((THREAD_ENDED, partial(on_result, result)))
+        self._post(ThreadEnded(partial(on_result, result)))
 
     async def _carry_out(self, order: Order, hold: Path) -> object:
         match order:

@@ -62,7 +62,7 @@ class SnapshotProcess:
                 await self._remove_unfinished()
             if is_saved:
                 await trio.to_thread.run_sync(self._remember)
-            self._clients.sockets.post((turns.SNAPSHOT_ENDED, is_saved, text))
+            self._clients.sockets.post(turns.SnapshotEnded(is_saved=is_saved, text=text))
 
     def _remember(self) -> None:
         # Without it, the next start only mentions the file.

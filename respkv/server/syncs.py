@@ -17,7 +17,7 @@ from typing import BinaryIO, Final
 import trio
 
 from respkv.engine.syncs import Abort, Send, head_of
-from respkv.node.turns import THREAD_ENDED
+from respkv.node.turns import ThreadEnded
 from respkv.server.clients import ClientChannel, Clients
 from respkv.server.crashes import first_of
 from respkv.server.snapshots import write_snapshot
@@ -72,7 +72,7 @@ class SyncSender:
                 except* OSError as errors:
                     ended = False, str(first_of(errors))
         del self._scopes[order.client_id]
-        self._clients.sockets.post((THREAD_ENDED, partial(order.on_ended, ended)))
+        self._clients.sockets.post(ThreadEnded(partial(order.on_ended, ended)))
 
     async def _watch(self, channel: ClientChannel, is_written: trio.Event, scope: trio.CancelScope) -> None:
         """Send newlines until the file is written, and cancel the scope when the connection is closed."""

@@ -50,7 +50,7 @@ class Archive:
     def add_base(self, process: Process) -> None:
         if process.node is not None:
             self._directories[process.me][-1].append(process.disk.hold())
-            process.deliver((turns.THREAD_ENDED, process.node.recorder.note_state))
+            process.deliver(turns.ThreadEnded(process.node.recorder.note_state))
 
     def now(self) -> int:
         """Return the first moment that includes all that the nodes have done so far, and all expiries up to now."""

@@ -88,7 +88,7 @@ class ShareFiles:
 
     def _answer(self, order: Order, on_result: OnResult) -> None:
         if not self._is_closed:
-            self._deliver((turns.THREAD_ENDED, partial(on_result, self._carry_out(order))))
+            self._deliver(turns.ThreadEnded(partial(on_result, self._carry_out(order))))
 
     def _carry_out(self, order: Order) -> object:
         if order.backup not in self._backups:

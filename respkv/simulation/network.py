@@ -340,7 +340,7 @@ class Network:
 
     def _refuse(self, source: Machine, incarnation: int, target: Machine, pause_s: float) -> None:
         if source.is_running(incarnation):
-            source.deliver((turns.PEER_CLOSED, target.me, "refused"))
+            source.deliver(turns.PeerClosed(target.me, "refused"))
             self._schedule.after(pause_s, self._dial, source, incarnation, target, min(2 * pause_s, REDIAL_MAX_S))
 
     def _open(self, source: Machine, incarnation: int, target: Machine, target_incarnation: int) -> None:
@@ -361,7 +361,7 @@ class Network:
         target.incoming[source.me] = link
         if older is not None:
             self._echo(older)
-        source.deliver((turns.PEER_OPENED, target.me))
+        source.deliver(turns.PeerOpened(target.me))
 
     def close(self, link: Link, reason: str) -> None:
         """End a link at the dialler, which then dials again."""
@@ -375,7 +375,7 @@ class Network:
         del source.links[target.me]
         if reason == "mute":
             link.ends_at = min(link.ends_at, self._schedule.now + self._delay(source.index, target.index))
-        source.deliver((turns.PEER_CLOSED, target.me, reason))
+        source.deliver(turns.PeerClosed(target.me, reason))
         self._schedule.after(REDIAL_MIN_S, self._dial, source, source.incarnation, target)
 
     def process_died(self, machine: Machine, *, silently: bool) -> None:
@@ -397,7 +397,7 @@ class Network:
         for link in self._links_to(machine):
             source = link.source
             del source.links[machine.me]
-            source.deliver((turns.PEER_CLOSED, machine.me, "closed by the peer"))
+            source.deliver(turns.PeerClosed(machine.me, "closed by the peer"))
             self._schedule.after(REDIAL_MIN_S, self._dial, source, source.incarnation, machine)
         machine.me = new_id
 

@@ -113,7 +113,7 @@ class SectionFaults:
     def arrivals(self, node: Node) -> list[turns.Arrival]:
         """Return what to add to the arrivals of a turn."""
         if self.wants_pages and not node.upgrades.has(formats.PAGES):
-            return [(turns.THREAD_ENDED, partial(node.upgrades.want, formats.PAGES))]
+            return [turns.ThreadEnded(partial(node.upgrades.want, formats.PAGES))]
         return []
 
     def end_turn(self, node: Node) -> float:

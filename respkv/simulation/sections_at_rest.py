@@ -45,7 +45,7 @@ def check_sections(world: World) -> Iterator[str]:
         if _unfinished(world):
             world.wait(lambda: _pins(world), SETTLE_S)
             for process, node in world.nodes():
-                process.deliver((turns.THREAD_ENDED, node.persistence.freeze_soon))
+                process.deliver(turns.ThreadEnded(node.persistence.freeze_soon))
             world.schedule.run_until(world.schedule.now + 0.01)
             world.wait(lambda: "busy" * any(_is_busy(node.store) for _, node in world.nodes()), SETTLE_S, step_s=0.02)
     if unfinished := _unfinished(world):

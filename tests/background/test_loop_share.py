@@ -63,8 +63,8 @@ def saturate(world: World, is_done: IsDone, *, within_s: float) -> bool:
         spend(CLIENT_TURN_S)
         until = world.now + share.take(world.now, clients_s=CLIENT_TURN_S, is_scanning=node.startup_scan.is_under_way)
         while world.now < until and (node.rows.scanned or node.has_background_work(world.now)):
-            unread = [each for each in process.arrivals if each[0] != turns.SCANNED]
-            process.arrivals = [each for each in process.arrivals if each[0] == turns.SCANNED]
+            unread = [each for each in process.arrivals if not isinstance(each, turns.Scanned)]
+            process.arrivals = [each for each in process.arrivals if isinstance(each, turns.Scanned)]
             process.turn(is_background=True)
             process.arrivals[:0] = unread
             spend(STEP_S)

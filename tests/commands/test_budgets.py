@@ -198,10 +198,10 @@ def test_a_pipeline_of_long_replies_waits_for_its_client() -> None:
     client = filled(1)
     client.post(*["MGET {k}s {k}s {k}s {k}s {k}s {k}s"] * 16)
     assert count_replies(client.take()) == 1
-    client.world.arrive(0, (turns.CLIENT_HELD, client.client_id, True))
+    client.world.arrive(0, turns.ClientHeld(client.client_id, is_held=True))
     client.world.run(1.0)
     assert client.take() == b""
-    client.world.arrive(0, (turns.CLIENT_HELD, client.client_id, False))
+    client.world.arrive(0, turns.ClientHeld(client.client_id, is_held=False))
     assert decoded(client.replies(15)) == [[VALUE] * 6] * 15
 
 

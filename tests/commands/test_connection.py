@@ -269,10 +269,10 @@ def stale_leader() -> Connection:
     world.run(0.5)
     client.ask("SET k 10")
     for index in others:
-        world.arrive(index, (turns.PEER_CLOSED, name, "reset"))
+        world.arrive(index, turns.PeerClosed(name, "reset"))
     assert client.ask(*["INCR k"] * 5).endswith(b":15\r\n")
     for index in others:
-        world.arrive(index, (turns.PEER_OPENED, name))
+        world.arrive(index, turns.PeerOpened(name))
     assert world.run_until(lambda: world.nodes[client.index].executor.leader_of(b"k") == name)
     return world.connect(leader)
 

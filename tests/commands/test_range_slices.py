@@ -145,7 +145,7 @@ def test_an_error_says_that_a_part_was_removed() -> None:
 def test_a_removal_ends_although_its_client_has_left() -> None:
     world = filled()
     client = half_done(world)
-    world.arrive(client.index, (turns.CLIENT_CLOSED, client.client_id))
+    world.arrive(client.index, turns.ClientClosed(client.client_id))
     world.run(1)
     assert [size_at(world, index) for index in range(3)] == [COUNT - REMOVED] * 3
 

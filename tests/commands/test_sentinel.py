@@ -36,7 +36,7 @@ def fields(entry):
 
 
 def connect_at(world, local_address, *, index=0):
-    world.arrive(index, (turns.CLIENT_OPENED, 999, "127.0.0.1:50000", local_address))
+    world.arrive(index, turns.ClientOpened(999, "127.0.0.1:50000", local_address))
     return Connection(world, index, 999)
 
 
@@ -97,7 +97,7 @@ def test_a_node_that_stops_names_its_successor_before_it_closes_its_clients():
     leader = leader_of(world, 1)
     listener = world.connect(leader)
     listener.ask("SUBSCRIBE +switch-master")
-    world.arrive(leader, (turns.SIGNALLED, "TERM"))
+    world.arrive(leader, turns.Signalled("TERM"))
     assert world.run_until(lambda: listener.is_closed)
     successor = leader_of(world, 1, asked=leader)
     assert successor != leader

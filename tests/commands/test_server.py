@@ -42,7 +42,7 @@ def test_a_node_that_stops_answers_first(words: tuple[str, ...], reply: bytes) -
     assert client("SET", "cold", "v") == b"OK"
     process.flush_to_tables()
     client.begin(*words)
-    process.arrivals.append((turns.SIGNALLED, "TERM"))
+    process.arrivals.append(turns.Signalled("TERM"))
     world.run_until(lambda: process.stopped is not None)
     assert client.output == reply
 
@@ -60,7 +60,7 @@ def test_a_node_that_stops_does_not_wait_for_the_disk_for_others() -> None:
     for key in keys:
         process.node.load_queue.when_loaded([key], lambda: None)
         process.node.load_queue.requests.clear()
-    process.arrivals.append((turns.SIGNALLED, "TERM"))
+    process.arrivals.append(turns.Signalled("TERM"))
     world.run(0.1)
     assert process.stopped == 0
 

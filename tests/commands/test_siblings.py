@@ -259,9 +259,7 @@ def test_a_set_whose_link_broke_can_be_repeated(line: str) -> None:
     client.ask("SET k old", "GET k")
     other.ask("GET k", "SET k unseen")
     client.post(line)
-    world.arrive(
-        index, (turns.PEER_CLOSED, world.nodes[leader].me, "reset"), (turns.PEER_OPENED, world.nodes[leader].me)
-    )
+    world.arrive(index, turns.PeerClosed(world.nodes[leader].me, "reset"), turns.PeerOpened(world.nodes[leader].me))
     assert client.replies(1).startswith(b"-TIMEOUT")
     assert client.ask(line) == b"+OK\r\n"
     assert siblings(world, "k") == {"unseen", "retried"}

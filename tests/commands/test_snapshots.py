@@ -24,7 +24,7 @@ def state_of(client):
 
 
 def end_child(world, *, is_saved, text=""):
-    world.arrive(0, (turns.SNAPSHOT_ENDED, is_saved, text))
+    world.arrive(0, turns.SnapshotEnded(is_saved=is_saved, text=text))
     world.run(1.1)
 
 
@@ -33,7 +33,7 @@ def test_there_is_one_snapshot_at_a_time_and_each_changes_lastsave(world):
     client, other = world.connect(), world.connect()
     world.run(5)
     client("BGSAVE")
-    world.arrive(0, (turns.SNAPSHOT_ENDED, True, ""))
+    world.arrive(0, turns.SnapshotEnded(is_saved=True, text=""))
     world.settle()
     before = client("LASTSAVE")
     assert client("BGSAVE", "schedule") == b"Background saving started"
@@ -71,7 +71,7 @@ def test_a_snapshot_is_given_up(world, cause, status):
     if cause == "cancel":
         assert client("BGSAVE", "CANCEL") == b"Background saving cancelled"
     else:
-        world.arrive(0, (turns.PRESSURE, world.processes[0].settings.min_free_disk + 1))
+        world.arrive(0, turns.Pressure(world.processes[0].settings.min_free_disk + 1))
     world.run(0.1)
     assert (world.processes[0].snapshot_orders, state_of(client)) == ([BEGIN, KILL], ("1", "ok"))
     end_child(world, is_saved=False)

@@ -192,7 +192,7 @@ def test_clients_that_leave_or_are_unblocked_take_nothing() -> None:
         left, killed, unblocked, failed, last = blocked(world, *[command] * 5)
         assert b" flags=b " in admin.ask("CLIENT LIST")
         assert b"blocked_clients:5" in admin.ask("INFO clients")
-        world.arrive(1, (turns.CLIENT_ENDED, left.client_id))
+        world.arrive(1, turns.ClientEnded(left.client_id))
         assert admin.ask(f"CLIENT KILL ID {killed.client_id}") == b":1\r\n"
         assert admin.ask(f"CLIENT UNBLOCK {unblocked.client_id}") == b":1\r\n"
         assert admin.ask(f"CLIENT UNBLOCK {failed.client_id} ERROR") == b":1\r\n"
@@ -213,7 +213,7 @@ def test_a_client_that_leaves_before_its_wait_begins_takes_nothing(command: str)
     for has_element in (False, True):
         other.ask("RPUSH q 1" if has_element else "PING", "CLIENT PAUSE 200 WRITE")
         (client,) = blocked(world, command)
-        world.arrive(1, (turns.CLIENT_ENDED, client.client_id))
+        world.arrive(1, turns.ClientEnded(client.client_id))
         world.run(0.5)
         assert client.is_closed
         assert other.ask("RPUSH q 2", "LLEN q", "DEL q") == b":%d\r\n" % (1 + has_element) * 2 + b":1\r\n"
@@ -231,7 +231,7 @@ def test_a_client_that_stops_sending_with_its_command_gets_one_reply(command: st
     world.arrive(
         index,
         (turns.CLIENT_DATA, client.client_id, packed(command) + packed("PING")),
-        (turns.CLIENT_ENDED, client.client_id),
+        turns.ClientEnded(client.client_id),
     )
     world.run(0.5)
     reply, pong = split_replies(client.take())
@@ -254,7 +254,7 @@ def test_a_wait_goes_to_the_next_leader_if_the_link_breaks_before_it_is_sent() -
     world.arrive(
         client.index,
         (turns.CLIENT_DATA, client.client_id, packed("BLPOP q 0")),
-        (turns.PEER_CLOSED, leader.address.node, "reset"),
+        turns.PeerClosed(leader.address.node, "reset"),
     )
     world.crash(index)
     world.run(1)
@@ -310,7 +310,7 @@ def test_an_element_that_was_taken_for_a_client_that_is_gone_returns(command: st
         world.run(world.rng.uniform(0, 0.008))
         # A reply that has left already is lost with its client, as in Redis.
         has_reply = bool(client.take())
-        world.arrive(1, (turns.CLIENT_CLOSED, client.client_id))
+        world.arrive(1, turns.ClientClosed(client.client_id))
         world.run(1)
         assert pusher.take() == b":3\r\n"
         assert pusher.ask("LRANGE q 0 -1") == (bulks("1") if has_reply else bulks("1", "2", "3"))
@@ -387,7 +387,7 @@ def test_a_wait_that_is_held_by_a_reservation_keeps_its_place_when_another_node_
     returning.is_alive = True
     for process in world.processes:
         if process is not returning:
-            process.arrivals.append((turns.PEER_OPENED, returning.address.node))
+            process.arrivals.append(turns.PeerOpened(returning.address.node))
     assert world.run_until(lambda: {node.executor.leader_of(b"q") for node in world.nodes} == {returning.address.node})
     (younger,) = blocked(world, "BLPOP q 0", node=scene.far)
     assert [older.replies(1), younger.replies(1)] == [bulks("q", "0"), bulks("q", "1")]
@@ -412,7 +412,7 @@ def test_a_wait_for_several_leaders_releases_a_reservation_whose_reply_was_lost(
     world.slow_s[index, client.index] = 0.1
     world.connect(index).post("RPUSH q 1")
     assert world.run_until(lambda: bool(leader.executor.reservations.reserved))
-    world.arrive(client.index, (turns.PEER_CLOSED, leader.me, "reset"), (turns.PEER_OPENED, leader.me))
+    world.arrive(client.index, turns.PeerClosed(leader.me, "reset"), turns.PeerOpened(leader.me))
     world.run(1.5)
     assert client.take() == bulks("q", "1")
 

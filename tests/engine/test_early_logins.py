@@ -93,7 +93,7 @@ def test_commands_that_wait_for_the_join_need_a_login_that_the_cluster_accepts(l
     operator = connect(scene, "AUTH default s3cret", "ACL SETUSER wanted on")
     scene.run(0.1)
     for client in killed:
-        scene.process(NEW).deliver((turns.CLIENT_CLOSED, client.client_id))
+        scene.process(NEW).deliver(turns.ClientClosed(client.client_id))
     join(scene)
     assert operator.replies == [b"OK", b"OK"]
     asked = [b"AUTH s3cret", b"ACL USERS", b"GET secret", b"CONFIG GET max-hint-window"]

@@ -162,7 +162,7 @@ def let_threads_take(takes_s: float, scene: Scene, monkeypatch: pytest.MonkeyPat
     def run_slowly(process: Process, departures: turns.Departures) -> None:
         for work, done in departures.threads:
             work()
-            scene.world.schedule.after(takes_s, process.deliver, (turns.THREAD_ENDED, done))
+            scene.world.schedule.after(takes_s, process.deliver, turns.ThreadEnded(done))
 
     monkeypatch.setattr(Process, "_run_threads", run_slowly)
 

@@ -145,7 +145,7 @@ def test_the_element_of_a_client_that_has_gone_is_not_skipped() -> None:
     queues.world.slow_s[0, 1] = queues.world.slow_s[1, 0] = 0.05
     queues.producer.ask(f"LPUSH {queues.high} 0 1")
     assert queues.offers_count() == 2
-    queues.world.arrive(1, (turns.CLIENT_ENDED, gone.client_id))
+    queues.world.arrive(1, turns.ClientEnded(gone.client_id))
     assert elements(workers) == [0, 1]
     assert gone.take() == b"*-1\r\n"
     queues.assert_at_rest()
@@ -207,7 +207,7 @@ def test_a_client_does_not_pass_a_key_whose_offer_may_be_declined() -> None:
     queues.producer.ask(f"LPUSH {queues.high} 0", f"LPUSH {queues.low} 1")
     client.post(queues.command)
     queues.world.run(0.05)
-    queues.world.arrive(1, (turns.CLIENT_ENDED, gone.client_id))
+    queues.world.arrive(1, turns.ClientEnded(gone.client_id))
     assert elements([client]) == [0]
 
 
@@ -228,7 +228,7 @@ def test_a_client_that_stops_waiting_during_its_probe_takes_nothing(*, is_gone: 
     queues.producer.ask(f"LPUSH {queues.high} 0")
     client.post(queues.command)
     if is_gone:
-        queues.world.arrive(1, (turns.CLIENT_ENDED, client.client_id))
+        queues.world.arrive(1, turns.ClientEnded(client.client_id))
     else:
         assert admin.ask(f"CLIENT UNBLOCK {client.client_id}") == b":1\r\n"
     assert client.replies(1) == b"*-1\r\n"
@@ -244,7 +244,7 @@ def test_a_client_does_not_join_the_probe_of_an_earlier_turn() -> None:
     queues.world.run(0.02)
     queues.producer.post(f"LPUSH {queues.high} 0", f"LPUSH {queues.low} 1")
     assert queues.producer.replies(2) == b":1\r\n" * 2
-    queues.world.arrive(3, (turns.CLIENT_ENDED, early.client_id))
+    queues.world.arrive(3, turns.ClientEnded(early.client_id))
     late.post(queues.command)
     assert elements([late]) == [0]
 

@@ -196,7 +196,7 @@ def test_clients_and_their_commands_leave_no_reference_cycles() -> None:
                 world.run(step / 5000 if delay_s < 1 else 0.1)
                 gc.collect()
                 gc.freeze()
-            world.arrive(0, (turns.CLIENT_CLOSED, client.client_id))
+            world.arrive(0, turns.ClientClosed(client.client_id))
         world.run(15)
         gc.collect()
         gc.unfreeze()

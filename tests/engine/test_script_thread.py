@@ -236,8 +236,8 @@ def lines_about(world: World, name: str) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ENDLESS_CALLS)
-@pytest.mark.parametrize("leaving", [turns.CLIENT_CLOSED, turns.CLIENT_ENDED, turns.CLIENT_LOST])
-def test_a_script_whose_client_has_left_is_ended_after_a_minute(kind: str, leaving: int) -> None:
+@pytest.mark.parametrize("leaving", [turns.ClientClosed, turns.ClientEnded, turns.ClientLost])
+def test_a_script_whose_client_has_left_is_ended_after_a_minute(kind: str, leaving: type) -> None:
     world = with_slow_scripts(2)
     world.thread_s = 1000.0
     commands, name = ENDLESS_CALLS[kind]
@@ -245,7 +245,7 @@ def test_a_script_whose_client_has_left_is_ended_after_a_minute(kind: str, leavi
     client.ask("SET a 1", [b"FUNCTION", b"LOAD", b"#!lua name=lib\nredis.register_function('f', %b)" % ENDLESS])
     client.post(*commands)
     world.run(1.0)
-    world.arrive(client.index, (leaving, client.client_id))
+    world.arrive(client.index, leaving(client.client_id))
     world.run(ABANDONED_S - 2.0)
     assert other.ask("INCR a").startswith(b"-BUSY")
     world.run(2.5)
@@ -263,7 +263,7 @@ def test_the_pipeline_of_a_lost_client_ends_with_its_endless_script() -> None:
     client = world.connect()
     client.post(EVAL, EVAL, EVAL)
     world.run(1.0)
-    world.arrive(0, (turns.CLIENT_LOST, client.client_id))
+    world.arrive(0, turns.ClientLost(client.client_id))
     world.run(ABANDONED_S + 1.0)
     assert not world.nodes[0].clients
     assert world.connect()("INCR", "a") == 1

@@ -233,7 +233,7 @@ class Holding:
         return self.world.nodes[self.index]
 
     def lose_link(self, *, is_back_at_once: bool = True) -> None:
-        closed, opened = (turns.PEER_CLOSED, self.leader.me, "reset"), (turns.PEER_OPENED, self.leader.me)
+        closed, opened = turns.PeerClosed(self.leader.me, "reset"), turns.PeerOpened(self.leader.me)
         for arrivals in [(closed, opened)] if is_back_at_once else [(closed,), (opened,)]:
             self.world.arrive(self.client.index, *arrivals)
 

@@ -294,7 +294,7 @@ def test_with_full_disks_reads_and_deletions_work(loses_leader):
     if loses_leader:
         world.crash(leader)
     for index, process in enumerate(world.processes):
-        world.arrive(index, (turns.PRESSURE, process.settings.min_free_disk - 1))
+        world.arrive(index, turns.Pressure(process.settings.min_free_disk - 1))
     world.run(2)
     assert "min-free-disk" in str(client("SET", "c", 3))
     assert decoded(client.ask("MGET a b c e", "DEL a s", "DBSIZE")) == [[b"1", b"2", None, None], 2, 1]

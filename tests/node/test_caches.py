@@ -232,7 +232,7 @@ def test_keys_can_be_deleted_in_every_way_while_all_disks_are_full(nodes_count):
         fill(client, "k", 20)
         client.ask("SADD set a", "HSET brief a 1", "PEXPIRE brief 3000")
     for index in range(nodes_count):
-        world.arrive(index, (turns.PRESSURE, 0))
+        world.arrive(index, turns.Pressure(0))
     world.run(2)
     for client in (spread, cache):
         refused, deleted = client.ask("INCR {k0}n", "DEL k0").split(b"\r\n", 1)
@@ -262,7 +262,7 @@ def test_a_full_replica_stores_the_deletions_that_travel_with_other_writes():
     cache, full = connect(world, 1, leader), (leader + 1) % 3
     fill(cache, "k", 2)
     world.run(0.1)
-    world.arrive(full, (turns.PRESSURE, 0))
+    world.arrive(full, turns.Pressure(0))
     assert cache.ask("APPEND new v", "DEL k0") == b":1\r\n:1\r\n"
     world.run(0.1)
     assert [node.store.keys_count() for node in world.nodes] == [1 if index == full else 2 for index in range(3)]

@@ -53,7 +53,7 @@ def connect(scene: Scene, index: int, *, address: str, names: tuple[bytes, ...] 
     assert client.client_id is not None
     client.client_id += 1000
     process.channels[client.client_id] = client
-    process.deliver((turns.CLIENT_OPENED, client.client_id, address, "127.0.0.1:7000", *names))
+    process.deliver(turns.ClientOpened(client.client_id, address, "127.0.0.1:7000", tuple(names)))
     return client
 
 

@@ -119,8 +119,8 @@ def test_a_crash_after_saving_a_missed_command_does_not_let_an_older_edit_undo_i
     members.order(0, "CONFIG SET w 2")
     process, peer = members.processes[2], members.processes[0]
     before, process.files = process.files, {}
-    process.arrivals.append((turns.PEER_OPENED, peer.address.node))
-    peer.arrivals.append((turns.PEER_OPENED, process.address.node))
+    process.arrivals.append(turns.PeerOpened(peer.address.node))
+    peer.arrivals.append(turns.PeerOpened(process.address.node))
     members.run(2.0)
     # The crash loses the files that were first saved after the shared config.
     saved = list(process.files)

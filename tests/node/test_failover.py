@@ -99,7 +99,7 @@ def test_the_new_leader_can_stop_in_order():
     client = world.connect(first := masters(world.connect())["db1"])
     assert client.ask("SELECT 1", "SENTINEL FAILOVER db1", "INCR k") == b"+OK\r\n+OK\r\n:1\r\n"
     second = masters(client)["db1"]
-    world.arrive(second, (turns.SIGNALLED, "TERM"))
+    world.arrive(second, turns.Signalled("TERM"))
     assert [client("INCR", "k") for _ in range(20)] == list(range(2, 22))
     assert masters(client)["db1"] == 3 - first - second
 

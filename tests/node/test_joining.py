@@ -66,7 +66,7 @@ def test_a_member_that_misses_another_one_dials_the_addresses_that_it_is_told_fo
 
 def test_a_node_stops_if_another_one_has_its_id() -> None:
     world = World()
-    world.arrive(0, (turns.ID_TAKEN,), (turns.ID_TAKEN,))
+    world.arrive(0, turns.IdTaken(), turns.IdTaken())
     assert any("`respkv adopt`" in text for _, text in world.events)
     assert world.run_until(lambda: world.processes[0].stopped == turns.REFUSED)
 
@@ -78,7 +78,7 @@ def test_a_node_says_that_another_one_has_founded_its_own_cluster() -> None:
     node.addresses.seeds = [FORMER]
     assert node.addresses.to_dial() == [FORMER]
     world.run(PATIENCE_S)
-    world.arrive(0, (turns.OTHER_CLUSTER, "127.0.0.1:7002", False))
+    world.arrive(0, turns.OtherCluster("127.0.0.1:7002", has_same_lineage=False))
     assert b"127.0.0.1:7002 belongs to another cluster" in client.ask("RESPKV STATUS")
     world.run(GUEST_S + 1.0)
     assert b"another cluster" not in client.ask("RESPKV STATUS")
@@ -202,7 +202,7 @@ def test_a_node_that_has_left_closes_clients_that_come_back(command: str, redire
     settings, files = Settings(), {RING_FILE: b"", ADDRESSES_FILE: b""}
     settings.update({"cluster-redirect": redirect})
     node = build(Startup(ME, settings=settings, files=files), files, listed=[ME])
-    node.turn(1.0, 1000, [(turns.CLIENT_OPENED, client, "127.0.0.1:50000", "127.0.0.1:7001") for client in (1, 2)])
+    node.turn(1.0, 1000, [turns.ClientOpened(client, "127.0.0.1:50000", "127.0.0.1:7001") for client in (1, 2)])
     out = node.turn(
         2.0, 2000, [(turns.CLIENT_DATA, 1, f"{command}\r\nPING\r\n".encode()), (turns.CLIENT_DATA, 2, b"PING\r\n")]
     )
@@ -283,7 +283,7 @@ def test_a_node_that_knows_no_others_founds_a_cluster_unless_some_may_have_joine
     def run(start: float) -> bool:
         for step in range(40):
             saves = node.turn(start + step / 10, 1, arrivals).saves
-            arrivals[:] = [(turns.SAVED, name) for name, _ in saves]
+            arrivals[:] = [turns.Saved(name) for name, _ in saves]
         return node.cluster.is_bootstrapped
 
     assert run(0.0) == (host != "10.0.0.1")
@@ -331,7 +331,7 @@ def test_no_cluster_is_founded_with_rules_about_databases_that_a_founder_would_n
     node.cluster.found(ring, shared_config.founding_config(Settings(), {}))
     arrivals: list[turns.Arrival] = []
     for step in range(5):
-        arrivals = [(turns.SAVED, name) for name, _ in node.turn(step / 10, 1, arrivals).saves]
+        arrivals = [turns.Saved(name) for name, _ in node.turn(step / 10, 1, arrivals).saves]
     assert shared_config.users_in(node.cluster.config) == users | {"default": b"off"}
     assert not node.context.users.is_open
 
@@ -346,7 +346,7 @@ def test_a_fresh_node_belongs_to_a_cluster_only_once_its_ring_is_saved() -> None
     saves = node.turn(0.0, 1, []).saves
     assert not node.cluster.is_bootstrapped
     assert saves.count((RING_FILE, ring.encoded)) == 1
-    node.turn(0.1, 101, [(turns.SAVED, name) for name, _ in saves])
+    node.turn(0.1, 101, [turns.Saved(name) for name, _ in saves])
     assert node.cluster.ring.encoded == ring.encoded
 
 

@@ -79,7 +79,7 @@ def test_mget_that_exceeds_a_queue_is_refused_and_others_of_its_turn_are_answere
     modest.ask("SET {t}small v")
     for peer in (1, 2):
         source, target = (0, peer) if keys_are_long else (peer, 0)
-        world.arrive(source, (turns.PEER_BACKLOG, world.nodes[target].me, 30 << 20))
+        world.arrive(source, turns.PeerBacklog(world.nodes[target].me, 30 << 20))
     long_keys = [b"{t}%d" % number + b"k" * 60_000 for number in range(600)]
     commands = (
         (greedy, packed([b"MGET", *long_keys] if keys_are_long else mget(80))),
@@ -150,10 +150,10 @@ def test_write_that_exceeds_a_queue_becomes_a_hint() -> None:
     world = Links(3, proto_max_bulk_len="1mb", peer_queue_limit="48mb")
     client = world.connect()
     peer = world.nodes[1].me
-    world.arrive(0, (turns.PEER_BACKLOG, peer, 47 << 20))
+    world.arrive(0, turns.PeerBacklog(peer, 47 << 20))
     assert client.ask([b"SET", b"k", VALUE]) == b"+OK\r\n"
     assert list(world.nodes[0].hints.rows) == [peer]
-    world.arrive(0, (turns.PEER_BACKLOG, peer, 0))
+    world.arrive(0, turns.PeerBacklog(peer, 0))
     world.run(2.0)
     assert not world.nodes[0].hints.rows
     assert len(world.nodes[1].store.get(b"k")) > MB
@@ -238,7 +238,7 @@ def test_queue_of_a_broken_link_is_emptied() -> None:
     assert turn.make_room(peer, turn.long_bytes_max)
     sent = []
     world.deliver = lambda _, target, frame: sent.extend((target, kind) for kind, _, _ in frames.messages(frame))
-    world.arrive(0, (turns.PEER_CLOSED, peer, "reset"))
+    world.arrive(0, turns.PeerClosed(peer, "reset"))
     assert [target for target, kind in sent if kind == frames.WRITE_ACK] == [other]
     assert turn.make_room(peer, turn.long_bytes_max)
 

@@ -225,7 +225,7 @@ def test_each_port_gets_its_own_messages():
     assert b"db1 127.0.0.1 %d 127.0.0.1 %d" % (STANDALONE + old, STANDALONE + new) in got[SENTINEL]
     flags = [fields(entry)[b"flags"] for entry in at(world, SENTINEL, asked)("SENTINEL", "REPLICAS", "db1")]
     assert flags == [b"s_down,slave,disconnected", b"slave"]
-    world.arrive(asked, (turns.CLIENT_CLOSED, listeners[SENTINEL].client_id))
+    world.arrive(asked, turns.ClientClosed(listeners[SENTINEL].client_id))
     assert world.nodes[asked].subscriptions.watchers == ({}, {})
 
 

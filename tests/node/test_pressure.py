@@ -27,9 +27,9 @@ def hanging_disk(process: Process) -> Iterator[list[turns.Arrival]]:
 
     def obey(out: turns.Departures) -> None:
         if out.freeze is not None:
-            held.append((turns.WRITTEN_OUT,))
+            held.append(turns.WrittenOut())
             out.freeze = None
-        held.extend((turns.LOADED, token, [None] * len(wanted)) for token, wanted in out.loads)
+        held.extend(turns.Loaded(token, [None] * len(wanted)) for token, wanted in out.loads)
         out.loads = []
         disk(out)
 
@@ -198,7 +198,7 @@ def test_hints_take_a_part_of_maxmemory(monkeypatch: pytest.MonkeyPatch) -> None
     assert node.hints.count() == (512 << 10) // (10 + hints.MEMORY_OVERHEAD_BYTES)
     assert node.hints.statistics.dropped["space"] == 10_000 - node.hints.count()
     assert f"used_memory_hints:{node.hints.memory_bytes}\r\n" in client("INFO", "memory").decode()
-    client.process.arrivals.append((turns.TABLES_MEMORY, 256 << 10))
+    client.process.arrivals.append(turns.TablesMemory(256 << 10))
     node.freeze_soon()
     world.run(2.0)
     assert 1100 << 10 < node.store.used_bytes < 1300 << 10, "hints and filters displace records"
@@ -234,7 +234,7 @@ def test_full_disk_is_sent_deletions_at_once() -> None:
         assert [client("SET", "k", VALUE), client("DEL", "k")] == [b"OK", 1]
         assert not held
         for _ in range(2):
-            process.arrivals.append((turns.PRESSURE, 0))
+            process.arrivals.append(turns.Pressure(0))
             world.run(0.1)
             assert len(held) == 1
 
@@ -243,7 +243,7 @@ def test_commands_that_ran_before_the_disk_was_full_are_logged() -> None:
     world = World(1)
     process, client = world.processes[0], world.connect()
     client.begin("INCR", "k")
-    process.arrivals.append((turns.PRESSURE, 0))
+    process.arrivals.append(turns.Pressure(0))
     assert client.receive() == 1
     assert str(client("INCR", "k")).startswith("BUSY the disk is nearly full")
     assert client("GET", "k") == b"1"
@@ -256,7 +256,7 @@ def test_all_nodes_and_repairs_show_which_node_refuses_writes() -> None:
     def reasons() -> list[str]:
         return sorted(node["refuses_writes"] for node in msgspec.json.decode(client("RESPKV", "STATUS"))["nodes"])
 
-    process.arrivals.append((turns.PRESSURE, 0))
+    process.arrivals.append(turns.Pressure(0))
     world.run(3.0)
     assert reasons() == ["", "", "the disk is nearly full (min-free-disk)"]
     client("RESPKV", "REPAIR")
@@ -267,7 +267,7 @@ def test_all_nodes_and_repairs_show_which_node_refuses_writes() -> None:
         failure.endswith(f"{process.node.me[:8]} stores no writes: the disk is nearly full (min-free-disk)")
         for failure in failures
     )
-    process.arrivals.append((turns.PRESSURE, 1 << 40, False))
+    process.arrivals.append(turns.Pressure(1 << 40))
     world.run(3.0)
     assert reasons() == ["", "", ""]
 
@@ -311,7 +311,7 @@ def test_the_log_is_shorter_on_a_small_disk(room_mb: int, freezes: int) -> None:
     """Twice the log is reserved, so a log of `memtable-size` would make the node refuse writes."""
     world = World(1)
     process, client = world.processes[0], world.connect()
-    process.arrivals.append((turns.PRESSURE, process.settings.min_free_disk + (room_mb << 20)))
+    process.arrivals.append(turns.Pressure(process.settings.min_free_disk + (room_mb << 20)))
     before = process.freezes_total
     assert [client("SET", "k", bytes([number]) * 100_000) for number in range(15)] == [b"OK"] * 15
     assert process.freezes_total - before == freezes

@@ -31,7 +31,7 @@ class Traffic(World):
         has_run = super().step()
         process = self.processes[0]
         full = {client_id for client_id, output in process.replies.items() if len(output) > MB} - self.held
-        process.arrivals += [(turns.CLIENT_HELD, client_id, True) for client_id in full]
+        process.arrivals += [turns.ClientHeld(client_id, is_held=True) for client_id in full]
         self.held |= full
         return has_run or bool(full)
 
@@ -42,7 +42,7 @@ def read_all(reader: Connection, size: int) -> bytes:
     while len(received) < size:
         assert isinstance(reader.world, Traffic)
         reader.world.held -= {reader.client_id}
-        reader.world.arrive(0, (turns.CLIENT_HELD, reader.client_id, False))
+        reader.world.arrive(0, turns.ClientHeld(reader.client_id, is_held=False))
         assert reader.world.run_until(lambda: bool(reader.output))
         received += reader.take()
     return bytes(received)

@@ -52,7 +52,7 @@ def test_a_node_that_goes_down_just_after_the_signal_delays_the_stop_until_sigin
     scene.process(0).kill()
     scene.run(LONG_S)
     assert running(scene) == [1, 2]
-    scene.process(2).deliver((turns.SIGNALLED, "INT"))
+    scene.process(2).deliver(turns.Signalled("INT"))
     scene.wait_until(lambda: scene.process(2).node is None, within_s=GOSSIP_S)
 
 

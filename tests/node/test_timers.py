@@ -22,7 +22,7 @@ def test_a_frame_that_is_held_for_a_closed_link_does_not_keep_the_node_busy() ->
     for _ in range(2):
         now += 0.0003
         node.turn(now, wall_ms, [(turns.CLIENT_DATA, client.client_id, packed("SET k v"))])
-    node.turn(now, wall_ms, [(turns.PEER_CLOSED, world.processes[1].address.node, "refused")])
+    node.turn(now, wall_ms, [turns.PeerClosed(world.processes[1].address.node, "refused")])
     turns_count = 0
     end = now + 1
     while now < end:
@@ -187,7 +187,7 @@ def test_a_busy_node_seldom_asks_all_tasks_unless_something_else_than_requests_a
     assert 9 <= busy.alarm.asked_count <= 20
     for _ in range(5):
         busy.alarm.due = busy.now
-        busy.turn((turns.THREAD_ENDED, lambda: None))
+        busy.turn(turns.ThreadEnded(lambda: None))
         for _ in range(round(LOOK_S / busy.STEP_S) + 1):
             busy.turn()
         assert busy.alarm.due == math.inf

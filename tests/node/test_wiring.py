@@ -61,7 +61,7 @@ def test_the_node_calls_each_hook_of_each_part(world: World, monkeypatch: pytest
 
     for owner, hook in {(owner, hook) for (_, hook), owner in uncalled.items()}:
         spy_on(owner, hook)
-    reopened = [(turns.PEER_CLOSED, peer, "refused")], [(turns.PEER_OPENED, peer), (turns.PRESSURE, 1 << 40)]
+    reopened = [turns.PeerClosed(peer, "refused")], [turns.PeerOpened(peer), turns.Pressure(1 << 40)]
     for seconds, arrivals in enumerate([*reopened, []], start=1):
         node.turn(world.now + seconds, world.wall_ms + 1000 * seconds, arrivals)
     assert sorted(f"{owner.__name__}.{hook}" for (_, hook), owner in uncalled.items()) == []

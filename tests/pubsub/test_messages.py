@@ -52,7 +52,7 @@ def test_subscriptions_end_with_their_client() -> None:
     world.connect(0).ask("SUBSCRIBE a", "SSUBSCRIBE a")
     leaver = world.connect(0)
     leaver.ask("SUBSCRIBE a b")
-    world.arrive(0, (turns.CLIENT_CLOSED, leaver.client_id))
+    world.arrive(0, turns.ClientClosed(leaver.client_id))
     world.run(0.1)
     play(world, "1 PUBSUB CHANNELS | PUBSUB NUMSUB a | PUBLISH a x | PUBLISH b x | SPUBLISH a x -> [a] [a 1] 1 0 1")
 
@@ -71,11 +71,11 @@ def test_subscriptions_survive_broken_links_and_restarted_nodes() -> None:
     here, there = world.nodes[0].me, world.nodes[1].me
     subscriber, publisher = world.connect(0), world.connect(1)
     subscriber.ask("SUBSCRIBE old", "SUBSCRIBE gone")
-    world.arrive(0, (turns.PEER_CLOSED, there, "reset"))
+    world.arrive(0, turns.PeerClosed(there, "reset"))
     # Nothing can tell node 1 of this, so nobody waits for it.
     assert subscriber.ask("SUBSCRIBE new", "UNSUBSCRIBE gone").count(b"subscribe") == 2
     assert publisher.ask("PUBLISH new lost") == b":0\r\n"
-    world.arrive(0, (turns.PEER_OPENED, there))
+    world.arrive(0, turns.PeerOpened(there))
     world.run(0.1)
     assert publisher.ask("PUBLISH old 1", "PUBLISH new 2", "PUBLISH gone 3") == b":1\r\n:1\r\n:0\r\n"
     # A node that knows nothing yet sends everything.
@@ -84,7 +84,7 @@ def test_subscriptions_survive_broken_links_and_restarted_nodes() -> None:
     world.run(0.1)
     assert [text for _, _, text in messages_in(subscriber.take())] == ["1", "2", "4"]
     # Messages to a node that cannot be reached are lost. It does not count as a subscriber.
-    world.arrive(1, (turns.PEER_CLOSED, here, "reset"))
+    world.arrive(1, turns.PeerClosed(here, "reset"))
     assert publisher.ask("PUBLISH new 5", "PUBSUB CHANNELS") == b":0\r\n*0\r\n"
 
 

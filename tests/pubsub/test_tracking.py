@@ -110,8 +110,8 @@ def test_clients_forget_everything_when_reports_may_be_lost() -> None:
     reader = tracking(world, 0)
     reader.ask("GET a")
     here = world.nodes[0].me
-    world.arrive(1, (turns.PEER_CLOSED, here, "reset"))
-    world.arrive(1, (turns.PEER_OPENED, here))
+    world.arrive(1, turns.PeerClosed(here, "reset"))
+    world.arrive(1, turns.PeerOpened(here))
     world.run(0.1)
     assert reader.take() == FORGET_ALL
 

@@ -16,7 +16,7 @@ from pathlib import Path
 import msgspec
 import trio
 
-from respkv.node.turns import WRITTEN_OUT, Arrival, Departures
+from respkv.node.turns import Arrival, Departures, WrittenOut
 from respkv.server.disk import Disk
 from respkv.storage.disk.directory import DataDirectory
 from respkv.storage.log_format import LOG_WRITES
@@ -90,7 +90,7 @@ async def write_on(directory: DataDirectory, *, point: str, passes: int, seed: i
                 pairs += [key, record]
             departures.log = [(LOG_WRITES, msgspec.msgpack.encode(pairs))]
             departures.sync = turn if rng.random() < 0.2 else 0
-            if any(arrival[0] == WRITTEN_OUT for arrival in arrivals):
+            if any(isinstance(arrival, WrittenOut) for arrival in arrivals):
                 is_freezing = False
             arrivals.clear()
             if not is_freezing and turn % 40 == 0:

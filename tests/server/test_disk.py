@@ -16,7 +16,7 @@ import trio.testing
 from xxhash import xxh64_intdigest
 
 from respkv.errors import DamageError, StorageError
-from respkv.node.turns import LOADED, LOG_DURABLE, PRESSURE, SAVED, SCANNED, WRITTEN_OUT, Arrival, Departures
+from respkv.node.turns import Arrival, Departures, Loaded, LogDurable, Pressure, Saved, Scanned, WrittenOut
 from respkv.server.disk import KEYS_PER_LOAD, STALL_PAUSE_S, Disk
 from respkv.storage.disk.directory import DataDirectory, state_path
 from respkv.storage.disk.files import read_checked
@@ -39,10 +39,10 @@ class Inbox:
         self.arrivals.append(arrival)
         self._posted.unpark_all()
 
-    def of(self, kind: int) -> list[Arrival]:
-        return [arrival for arrival in self.arrivals if arrival[0] == kind]
+    def of(self, kind: type) -> list[Arrival]:
+        return [arrival for arrival in self.arrivals if isinstance(arrival, kind)]
 
-    async def wait_for(self, kind: int, *, count: int = 1) -> list[Arrival]:
+    async def wait_for(self, kind: type, *, count: int = 1) -> list[Arrival]:
         with trio.fail_after(PATIENCE_S):
             while len(self.of(kind)) < count:
                 await self._posted.park()
@@ -124,10 +124,10 @@ async def test_many_turns_share_a_sync(tmp_path: Path) -> None:
             if turn % 10 == 0:
                 await trio.lowlevel.checkpoint()
         with trio.fail_after(PATIENCE_S):
-            while [arrival[1] for arrival in await run.inbox.wait_for(LOG_DURABLE)][-1] != 100:
+            while [arrival.turn_number for arrival in await run.inbox.wait_for(LogDurable)][-1] != 100:
                 await trio.lowlevel.checkpoint()
         assert run.log.synced_position == run.log.position
-        told = [arrival[1] for arrival in run.inbox.of(LOG_DURABLE)]
+        told = [arrival.turn_number for arrival in run.inbox.of(LogDurable)]
         assert told == sorted(told)
         assert len(told) < 100
 
@@ -144,8 +144,8 @@ async def test_keys_are_loaded_in_the_requested_order(tmp_path: Path) -> None:
                 *((100 + n, [(1, b"%d" % n)]) for n in range(300)),
             ]
         )
-        await run.inbox.wait_for(LOADED, count=303)
-        answers = {token: records for _, token, records in run.inbox.of(LOADED)}
+        await run.inbox.wait_for(Loaded, count=303)
+        answers = {each.token: each.records for each in run.inbox.of(Loaded)}
         assert answers[7] == [b"r3", None, b"r1"]
         assert answers[8] == [b"r" + key if int(key) < 500 else None for _, key in many]
         assert answers[9] == []
@@ -162,7 +162,7 @@ async def test_log_segments_are_deleted_after_a_freeze(tmp_path: Path) -> None:
         assert run.log.segment == first_segment + 1
         assert freeze.taken == 0, "later, and piece by piece"
         run.obey(log=[(1, b"after")])
-        assert await run.inbox.wait_for(WRITTEN_OUT) == [(WRITTEN_OUT,)]
+        assert await run.inbox.wait_for(WrittenOut) == [WrittenOut()]
         assert len(list(run.tables.rows())) == 1_000
         assert run.tables.statistics()["write_buffer_bytes"] < 10_000, "flushed"
         with trio.fail_after(PATIENCE_S):
@@ -189,7 +189,7 @@ async def progress_between_steps(run, freeze: Freeze) -> set[int]:
 
     trio.lowlevel.add_instrument(Watcher())
     with trio.fail_after(PATIENCE_S):
-        while not run.inbox.of(WRITTEN_OUT):
+        while not run.inbox.of(WrittenOut):
             await trio.lowlevel.checkpoint()
     return seen
 
@@ -223,7 +223,7 @@ async def test_a_freeze_leaves_memory_after_it_was_written(tmp_path: Path) -> No
         is_there = weakref.ref(freeze)
         run.obey(freeze=freeze)
         del freeze
-        await run.inbox.wait_for(WRITTEN_OUT)
+        await run.inbox.wait_for(WrittenOut)
         # A thread reports that, so the task may not have gone on yet.
         with trio.fail_after(30):
             while not run.disk.is_quiet:  # noqa: ASYNC110 - no event tells
@@ -242,8 +242,8 @@ async def test_reads_see_what_was_written_before(tmp_path: Path) -> None:
                 run.obey(loads=[(5, [(1, b"k")])], scans=[(6, 1, 0, 10)])
 
         run.obey(freeze=Asking([]))
-        assert await run.inbox.wait_for(LOADED) == [(LOADED, 5, [b"new"])]
-        assert await run.inbox.wait_for(SCANNED) == [(SCANNED, 6, [(b"k", b"new")], None)]
+        assert await run.inbox.wait_for(Loaded) == [Loaded(5, [b"new"])]
+        assert await run.inbox.wait_for(Scanned) == [Scanned(6, [(b"k", b"new")], None)]
 
 
 class SlowTables(Tables):
@@ -271,14 +271,14 @@ async def test_flush_is_reported_after_earlier_reads(tmp_path: Path) -> None:
             while run.disk.statistics().flushes_total == 0:
                 await trio.lowlevel.checkpoint()
         await trio.testing.wait_all_tasks_blocked()
-        assert run.inbox.of(WRITTEN_OUT) == []
+        assert run.inbox.of(WrittenOut) == []
         tables.leave.set()
-        await run.inbox.wait_for(WRITTEN_OUT)
-        kinds = [arrival[0] for arrival in run.inbox.arrivals if arrival[0] in {LOADED, WRITTEN_OUT}]
-        assert kinds == [LOADED, WRITTEN_OUT]
+        await run.inbox.wait_for(WrittenOut)
+        kinds = [type(arrival) for arrival in run.inbox.arrivals if isinstance(arrival, Loaded | WrittenOut)]
+        assert kinds == [Loaded, WrittenOut]
         # A read that began after the flush does not delay the next report.
         run.obey(freeze=Freeze([]), loads=[(2, [(1, b"k")])])
-        await run.inbox.wait_for(WRITTEN_OUT, count=2)
+        await run.inbox.wait_for(WrittenOut, count=2)
 
 
 async def test_scans_return_pages_in_the_order_of_hashes(tmp_path: Path) -> None:
@@ -297,8 +297,9 @@ async def test_scans_return_pages_in_the_order_of_hashes(tmp_path: Path) -> None
         while next_hash is not None:
             token += 1
             run.obey(scans=[(token, 3, next_hash, 600)])
-            _, answered, rows, next_hash = (await run.inbox.wait_for(SCANNED, count=token))[-1]
-            assert answered == token
+            answer = (await run.inbox.wait_for(Scanned, count=token))[-1]
+            rows, next_hash = answer.rows, answer.next_hash
+            assert answer.token == token
             found += rows
         assert found == [(key, key) for key in keys]
         assert token == 4
@@ -314,8 +315,8 @@ async def test_scan_returns_all_rows_with_the_same_hash(tmp_path: Path) -> None:
             ]
             assert run.tables.write_raw(rows)
         run.obey(scans=[(1, 3, 0, 10), (2, 3, 6, 10), (3, 3, 10, 10)])
-        answers = await run.inbox.wait_for(SCANNED, count=3)
-        assert [(token, len(found), next_hash) for _, token, found, next_hash in answers] == [
+        answers = await run.inbox.wait_for(Scanned, count=3)
+        assert [(each.token, len(each.rows), each.next_hash) for each in answers] == [
             (1, 800, 9),
             (2, 800, None),
             (3, 0, None),
@@ -346,7 +347,7 @@ async def test_purge_frees_disk_space(tmp_path: Path) -> None:
                 [[(1, b"%d" % number, number.to_bytes(8, "big") + os.urandom(3_000)) for number in range(100)]]
             )
         )
-        await run.inbox.wait_for(WRITTEN_OUT)
+        await run.inbox.wait_for(WrittenOut)
         assert run.tables.size_bytes() > 300_000
         run.obey(delete_below={range(1 << 14): (90).to_bytes(8, "big")})
         with trio.fail_after(PATIENCE_S):
@@ -359,7 +360,7 @@ async def test_small_files_are_saved_in_order(tmp_path: Path) -> None:
     async with running(tmp_path) as run:
         run.obey(saves=[("ring", b"1"), ("cluster-value", b"2")])
         run.obey(saves=[("ring", b"3")])
-        assert await run.inbox.wait_for(SAVED, count=3) == [(SAVED, "ring"), (SAVED, "cluster-value"), (SAVED, "ring")]
+        assert await run.inbox.wait_for(Saved, count=3) == [Saved("ring"), Saved("cluster-value"), Saved("ring")]
         assert read_checked(state_path(tmp_path, "ring")) == b"3"
     directory = DataDirectory(tmp_path)
     assert directory.small_files["ring"] == b"3"
@@ -370,9 +371,9 @@ async def test_small_files_are_saved_in_order(tmp_path: Path) -> None:
 async def test_reported_space_excludes_what_a_compaction_needs(tmp_path: Path) -> None:
     async with running(tmp_path) as run:
         run.obey(freeze=Freeze([[(1, b"%d" % number, os.urandom(3_000)) for number in range(100)]]))
-        await run.inbox.wait_for(WRITTEN_OUT)
-        reported = len(run.inbox.of(PRESSURE))
-        _, room_bytes = (await run.inbox.wait_for(PRESSURE, count=reported + 1))[-1]
+        await run.inbox.wait_for(WrittenOut)
+        reported = len(run.inbox.of(Pressure))
+        room_bytes = (await run.inbox.wait_for(Pressure, count=reported + 1))[-1].free_disk_bytes
         assert run.tables.compaction_bytes_max(0) == run.tables.size_bytes() > 300_000
         # The content of the log will also be written to the tables and compacted.
         statistics = run.disk.statistics()
@@ -386,7 +387,7 @@ async def test_refused_write_is_counted_as_a_stall_and_repeated(tmp_path: Path) 
         write, refusals = run.tables.write, [False, False, False]
         run.tables.write = lambda batch: refusals.pop() if refusals else write(batch)
         run.obey(freeze=Freeze([[(1, b"first", b"x")], [(1, b"second", b"y")]]))
-        await run.inbox.wait_for(WRITTEN_OUT)
+        await run.inbox.wait_for(WrittenOut)
         assert sorted(run.tables.rows()) == [(1, b"first", b"x"), (1, b"second", b"y")]
         assert run.disk.statistics().write_stalls_total == 3
 
@@ -395,7 +396,7 @@ async def test_wait_for_a_new_write_buffer_is_counted_as_stalls(tmp_path: Path) 
     async with running(tmp_path, options=TablesOptions(write_buffer_bytes=1 << 16)) as run:
         run.tables.end_buffer = lambda: time.sleep(3.5 * STALL_PAUSE_S)
         run.obey(freeze=Freeze([[(1, b"key", bytes(1 << 16))]]))
-        await run.inbox.wait_for(WRITTEN_OUT)
+        await run.inbox.wait_for(WrittenOut)
         assert run.disk.statistics().write_stalls_total >= 3
 
 
@@ -408,7 +409,7 @@ async def test_freeze_of_many_write_buffers_is_written_whole(tmp_path: Path) -> 
                 [[(1, b"%d" % (100 * batch + number), record) for number in range(100)] for batch in range(60)]
             )
         )
-        await run.inbox.wait_for(WRITTEN_OUT)
+        await run.inbox.wait_for(WrittenOut)
         assert len(list(run.tables.rows())) == 6_000
 
 
@@ -452,7 +453,7 @@ async def test_failed_sync_ends_the_disk_without_a_report(tmp_path: Path) -> Non
     with pytest.raises(BaseExceptionGroup) as caught:
         await run_until_it_fails(tmp_path, spoil)
     assert caught.group_contains(StorageError, match="cannot sync")
-    assert inboxes[0].of(LOG_DURABLE) == []
+    assert inboxes[0].of(LogDurable) == []
     for descriptor in pipe:
         os.close(descriptor)
 
@@ -469,7 +470,7 @@ async def test_damaged_tables_end_the_disk_and_are_rebuilt_by_the_next_start(tmp
                 ]
             )
         )
-        await run.inbox.wait_for(WRITTEN_OUT)
+        await run.inbox.wait_for(WrittenOut)
     path = max((tmp_path / "tables").glob("*.sst"), key=lambda path: path.stat().st_size)
     with path.open("r+b") as file:
         file.seek(path.stat().st_size // 2)
@@ -491,11 +492,11 @@ async def test_an_idle_disk_is_measured_again_after_the_first_write(tmp_path: Pa
     monkeypatch.setattr("respkv.server.disk.PRESSURE_INTERVAL_S", 0.0)
     monkeypatch.setattr("respkv.server.disk.PRESSURE_INTERVAL_IDLE_S", 3600.0)
     async with running(tmp_path) as run:
-        await run.inbox.wait_for(PRESSURE, count=2)
+        await run.inbox.wait_for(Pressure, count=2)
         await trio.sleep(0.05)
-        assert len(run.inbox.of(PRESSURE)) == 2
+        assert len(run.inbox.of(Pressure)) == 2
         run.obey(log=[(1, b"record")])
-        await run.inbox.wait_for(PRESSURE, count=3)
+        await run.inbox.wait_for(Pressure, count=3)
 
 
 @pytest.mark.slow
@@ -523,7 +524,7 @@ async def test_no_row_of_a_freeze_becomes_durable_before_its_log_record(tmp_path
         write_out = run.tables.write_out
         run.tables.write_out = lambda: (flushes.append((0, run.log.synced_position == positions[-1])), write_out())
         run.obey(freeze=freeze)
-        await run.inbox.wait_for(WRITTEN_OUT)
+        await run.inbox.wait_for(WrittenOut)
         assert len(set(flushes)) > 3
         assert all(is_logged for _, is_logged in flushes)
         assert run.log.statistics()["syncs_total"] < 15

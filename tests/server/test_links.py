@@ -117,7 +117,7 @@ async def test_an_address_that_refuses_connections_for_long_is_reported(monkeypa
             (event,) = links.events
             assert event.startswith(f"no link to 127.0.0.1:{port}: ")
             assert event.endswith(": Connection refused")
-            assert links.sockets.arrivals == [(turns.PEER_CLOSED, OTHER, "refused")] * 3
+            assert links.sockets.arrivals == [turns.PeerClosed(OTHER, "refused")] * 3
 
 
 async def test_an_address_that_does_not_answer_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:

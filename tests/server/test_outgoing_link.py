@@ -99,7 +99,7 @@ def test_the_limit_of_a_queue_can_be_changed() -> None:
         assert peers.links == {link.peer: link}
         settings.peer_queue_limit = 1 << 20
         link.send(DATA)
-        assert peers.sockets.arrivals[-1] == (turns.PEER_CLOSED, link.peer, "its queue is full (peer-queue-limit)")
+        assert peers.sockets.arrivals[-1] == turns.PeerClosed(link.peer, "its queue is full (peer-queue-limit)")
         peers.sockets.close()
 
 
@@ -148,7 +148,7 @@ def test_what_the_kernel_still_holds_when_a_link_is_given_up_never_arrives() -> 
         peers.close_link(link, "mute")
         with pytest.raises(ConnectionResetError):
             bytes_until_end(theirs)
-        assert peers.sockets.arrivals[-1] == (turns.PEER_CLOSED, link.peer, "mute")
+        assert peers.sockets.arrivals[-1] == turns.PeerClosed(link.peer, "mute")
         peers.sockets.close()
 
 
@@ -186,5 +186,5 @@ def test_an_address_that_refuses_connections_says_nothing_about_an_open_link() -
         assert peers.sockets.arrivals == arrivals
         peers.close_link(link, "closed by the peer")
         peers.refused(link.peer)
-        assert peers.sockets.arrivals[-1] == (turns.PEER_CLOSED, link.peer, "refused")
+        assert peers.sockets.arrivals[-1] == turns.PeerClosed(link.peer, "refused")
         peers.sockets.close()

@@ -103,17 +103,17 @@ class Process:
                 self.replies[client_id] += b"".join(replies)
         for client_id in {*out.closes, *out.deferred_closes} - self.closed:
             self.closed.add(client_id)
-            self.arrivals.append((turns.CLIENT_CLOSED, client_id))
+            self.arrivals.append(turns.ClientClosed(client_id))
         self.turned_away += out.peer_closes
         if out.sync:
-            self.world.finish(self, (turns.LOG_DURABLE, out.sync))
+            self.world.finish(self, turns.LogDurable(out.sync))
         for name, content in out.saves:
             self.files[name] = content
-            self.world.finish(self, (turns.SAVED, name))
+            self.world.finish(self, turns.Saved(name))
         for work, done in out.threads:
             self.world.work(self, work, done)
         if BEGIN in out.snapshot_orders and not self.world.holds_snapshots:
-            self.arrivals.append((turns.SNAPSHOT_ENDED, False, "this node has no files"))
+            self.arrivals.append(turns.SnapshotEnded(is_saved=False, text="this node has no files"))
         self.snapshot_orders += out.snapshot_orders
         if out.stop is not None:
             self.stopped = out.stop
@@ -121,15 +121,13 @@ class Process:
 
     def _disk(self, out: turns.Departures) -> None:
         for token, wanted in out.loads:
-            self.world.finish(
-                self, (turns.LOADED, token, [self.tables[partition].get(key) for partition, key in wanted])
-            )
+            self.world.finish(self, turns.Loaded(token, [self.tables[partition].get(key) for partition, key in wanted]))
         self.scans_total += len(out.scans)
         for token, partition, first_hash, limit in out.scans:
             order = sorted((xxh64_intdigest(key), key) for key in self.tables[partition])
             rest = [(place, key) for place, key in order if place >= first_hash]
             rows = [(key, self.tables[partition][key]) for _, key in rest[:limit]]
-            self.world.finish(self, (turns.SCANNED, token, rows, rest[limit][0] if limit < len(rest) else None))
+            self.world.finish(self, turns.Scanned(token, rows, rest[limit][0] if limit < len(rest) else None))
         if out.freeze is not None:
             self.freezes_total += 1
             for batch in out.freeze.batches():
@@ -138,7 +136,7 @@ class Process:
                         self.tables[partition].pop(key, None)
                     else:
                         self.tables[partition][key] = record
-            self.arrivals.append((turns.WRITTEN_OUT,))
+            self.arrivals.append(turns.WrittenOut())
 
     def flush_to_tables(self) -> None:
         """Move all records from memory to the tables, except those that a request waits for."""
@@ -184,7 +182,7 @@ class World:
         self.thread_s = 0.1
         """How long the work of threads takes."""
         self._link_due: defaultdict[tuple[int, int], float] = defaultdict(float)
-        self._mail: list[tuple[float, int, Process, turns.Arrival]] = []
+        self._mail: list[tuple[float, int, Process, turns.Arrival, Callable[[], None] | None]] = []
         self._order = itertools.count()
         self._next_client_id = 0
         self.now = 1000.0
@@ -207,9 +205,7 @@ class World:
         ]
         self.by_node = {process.address.node: process for process in self.processes}
         for process in self.processes:
-            process.arrivals += [
-                (turns.PEER_OPENED, other.node) for other in self.addresses if other != process.address
-            ]
+            process.arrivals += [turns.PeerOpened(other.node) for other in self.addresses if other != process.address]
         self.run(1.0 if count > 1 else 0.0)
 
     def add(self, **directives: str) -> Process:
@@ -221,8 +217,8 @@ class World:
         process.node.ring_paxos.restore(b"")
         process.node.rebuild.begin("this node is new")
         for other in self.processes:
-            other.arrivals.append((turns.PEER_OPENED, address.node))
-            process.arrivals.append((turns.PEER_OPENED, other.address.node))
+            other.arrivals.append(turns.PeerOpened(address.node))
+            process.arrivals.append(turns.PeerOpened(other.address.node))
         self.addresses.append(address)
         self.processes.append(process)
         self.by_node[address.node] = process
@@ -248,7 +244,7 @@ class World:
     def connect(self, index: int = 0, *, address: str = "127.0.0.1:50000", port: int = 0) -> Connection:
         """Connect a client to a node, by default at its `port`."""
         self._next_client_id += 1
-        self.arrive(index, (turns.CLIENT_OPENED, self._next_client_id, address, f"127.0.0.1:{port or 7001 + index}"))
+        self.arrive(index, turns.ClientOpened(self._next_client_id, address, f"127.0.0.1:{port or 7001 + index}"))
         return Connection(self, index, self._next_client_id)
 
     def arrive(self, index: int, *arrivals: turns.Arrival) -> None:
@@ -261,9 +257,9 @@ class World:
     def step(self, *, busy: Process | None = None) -> bool:
         """Run a turn of every node that has something to do now, except `busy`. Returns whether there was one."""
         while self._mail and self._mail[0][0] <= self.now:
-            _, _, process, arrival = heapq.heappop(self._mail)
-            if arrival[0] == turns.THREAD_ENDED:
-                arrival[2]()
+            _, _, process, arrival, work = heapq.heappop(self._mail)
+            if work is not None:
+                work()
             process.arrivals.append(arrival)
         ready = [
             process
@@ -313,8 +309,8 @@ class World:
             if each.is_alive:
                 self.arrive(
                     other,
-                    (turns.PEER_CLOSED, process.address.node, "reset"),
-                    (turns.PEER_CLOSED, process.address.node, "refused"),
+                    turns.PeerClosed(process.address.node, "reset"),
+                    turns.PeerClosed(process.address.node, "refused"),
                 )
 
     def set_wall_clock(self, wall_ms: int) -> None:
@@ -330,15 +326,17 @@ class World:
         self._post(self._link_due[link], receiver, (turns.PEER_FRAME, source, frame))
 
     def finish(self, process: Process, arrival: turns.Arrival) -> None:
-        is_write = arrival[0] in {turns.LOG_DURABLE, turns.SAVED}
+        is_write = isinstance(arrival, turns.LogDurable | turns.Saved)
         self._post(self.now + (SYNC_S if is_write else self.rng.uniform(0, READ_S_MAX)), process, arrival)
 
     def work(self, process: Process, work: Callable[[], None], done: Callable[[], object]) -> None:
         """Do the work of a thread at the time when it ends."""
-        self._post(self.now + self.thread_s, process, (turns.THREAD_ENDED, done, work))
+        self._post(self.now + self.thread_s, process, turns.ThreadEnded(done), work)
 
-    def _post(self, due: float, process: Process, arrival: turns.Arrival) -> None:
-        heapq.heappush(self._mail, (due, next(self._order), process, arrival))
+    def _post(
+        self, due: float, process: Process, arrival: turns.Arrival, work: Callable[[], None] | None = None
+    ) -> None:
+        heapq.heappush(self._mail, (due, next(self._order), process, arrival, work))
 
     def next_due(self) -> float:
         """Return when something happens next."""

@@ -83,8 +83,8 @@ class Members(World):
         process.is_alive, process.wake_at, process.arrivals, process.events = True, self.now, [], []
         for other in self.processes:
             if other is not process and other.is_alive and not is_cut_off:
-                other.arrivals.append((turns.PEER_OPENED, process.address.node))
-                process.arrivals.append((turns.PEER_OPENED, other.address.node))
+                other.arrivals.append(turns.PeerOpened(process.address.node))
+                process.arrivals.append(turns.PeerOpened(other.address.node))
         self.run(1.0)
         return self.log(index)
 

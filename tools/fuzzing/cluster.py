@@ -11,6 +11,7 @@ import random
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import astuple
 from functools import cache
 from typing import Any
 
@@ -124,7 +125,7 @@ class Conversation(msgspec.Struct, array_like=True):
 
     index: int
     arrivals: list[tuple[float, bool, list[Any]]]
-    """(time, whether it can wait, arrival)"""
+    """(time, whether it can wait, arrival as `_as_list` returns it)"""
 
 
 _decode_conversation = msgspec.msgpack.Decoder(Conversation).decode
@@ -158,6 +159,20 @@ def stopped_world() -> World:
     return world
 
 
+def _as_list(arrival: turns.Arrival) -> list[Any]:
+    """Return the kind of an arrival, and then its fields. The kind of a notice is the name of its class."""
+    return list(arrival) if isinstance(arrival, tuple) else [type(arrival).__name__, *astuple(arrival)]
+
+
+def _as_arrival(listed: list[Any]) -> turns.Arrival:
+    kind, *fields = listed
+    if isinstance(kind, str):
+        fields = [tuple(each) if isinstance(each, list) else each for each in fields]
+        notice: turns.Notice = getattr(turns, kind)(*fields)
+        return notice
+    return kind, fields[0], fields[1]
+
+
 def receive_frames(data: bytes) -> None:
     """Play a conversation to a node. It may close links, but must not fail. Other bytes are played as one frame."""
     world = stopped_world()
@@ -170,7 +185,7 @@ def receive_frames(data: bytes) -> None:
     process.start()
     for at, can_wait, arrival in conversation.arrivals:
         world.schedule.run_until(at)
-        process.deliver(tuple(arrival), can_wait=can_wait)
+        process.deliver(_as_arrival(arrival), can_wait=can_wait)
     run(world, _AFTERMATH_S)
     check_node(world, process)
 
@@ -182,8 +197,8 @@ def _recorded(index: int, scene: Callable[[World], None]) -> bytes:
 
     def record(arrival: turns.Arrival, *, can_wait: bool = False) -> None:
         # The process does its own work again when the conversation is played.
-        if arrival[0] != turns.THREAD_ENDED:
-            conversation.arrivals.append((world.schedule.now, can_wait, list(arrival)))
+        if not isinstance(arrival, turns.ThreadEnded):
+            conversation.arrivals.append((world.schedule.now, can_wait, _as_list(arrival)))
         deliver(arrival, can_wait=can_wait)
 
     # Its disk keeps the original method, and takes part when the conversation is played.

@@ -44,7 +44,7 @@ def sync_lies() -> list[Patch]:
     def lie(self: Disk) -> None:
         turn = self._sync_wanted
         begin(self)
-        self._report((turns.LOG_DURABLE, turn))
+        self._report(turns.LogDurable(turn))
 
     return [(Disk, "_begin_sync", lie)]
 
