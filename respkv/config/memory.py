@@ -6,8 +6,7 @@ limits of this file, so change them together.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from respkv.config.settings import Settings
 
@@ -40,13 +39,12 @@ def resident_bytes_max(*, maxmemory: int, table_cache_size: int, rows_count: int
     return int(RESIDENT_FACTOR * maxmemory) + table_cache_size + ROW_BYTES * rows_count + FIXED_BYTES
 
 
-def resident_bytes_max_of(settings: Settings, facts: Mapping[str, Any]) -> int:
-    """Return `resident_bytes_max` for a running node, given the facts that its server has collected."""
-    disk = facts.get("disk")
+def resident_bytes_max_of(settings: Settings, rows_count: int) -> int:
+    """Return `resident_bytes_max` for a running node, given the number of rows in its tables."""
     return resident_bytes_max(
         maxmemory=settings.maxmemory,
         table_cache_size=settings.table_cache_size,
-        rows_count=disk.tables["rows_estimate"] if disk else 0,
+        rows_count=rows_count,
     )
 
 

@@ -4,6 +4,7 @@
 `table`          has all commands; `declare` has the decorators that add them.
 `renames`        has the names that `rename-command` gives them on one node.
 `context`        is what a handler is given: its request, and parts of the node.
+`process_facts`  is the part of it that only the process around the node knows.
 `client`         is a connection, as commands see it; `pause` holds back its commands.
 `modes`          says which kind of Redis server the node is on each of its ports.
 `read_contexts`  remembers what a connection has read of keys that keep siblings.

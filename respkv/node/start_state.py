@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
 from respkv import formats
 from respkv.config.conf_lines import ConfLines
@@ -13,6 +12,7 @@ from respkv.config.founders import MemberAddress
 from respkv.config.last_start import LastStart
 from respkv.config.settings import Settings
 from respkv.config.shared_config import SharedConfig
+from respkv.engine.process_facts import ProcessFacts
 from respkv.moments.notes import BacklogNote
 from respkv.placement.ring import Ring
 from respkv.storage.hints import HintBook
@@ -39,7 +39,7 @@ class StartState:
     rng: random.Random
     now: float
     wall_ms: int
-    facts: dict[str, Any] = field(default_factory=dict)
+    facts: ProcessFacts = field(default_factory=ProcessFacts)
     """What INFO shows of the process."""
     directory_format: int = formats.BASE
     newest_format: int = formats.NEWEST

@@ -7,11 +7,11 @@ import os
 import resource
 import time
 from pathlib import Path
-from typing import Any
 
 import trio
 
 from respkv.config.memory import resident_bytes_max_of
+from respkv.engine.process_facts import ProcessFacts
 from respkv.node.upkeep.persistence import FULL
 from respkv.server.reactor import Reactor
 from respkv.storage.disk.directory import set_aside_bytes
@@ -34,20 +34,21 @@ async def keep_house(reactor: Reactor) -> None:
     """Run until the node stops."""
     node, links = reactor.sockets.node, reactor.peers.links
     facts, statistics = node.context.facts, node.statistics
+    assert facts.link_guard is not None
     last_at, last_commands, last_input, last_output = time.monotonic(), 0, 0, 0
     while True:
         await trio.sleep(INTERVAL_S)
         now = time.monotonic()
         elapsed_s = now - last_at
-        facts["loop_lag_ms"] = max(int((elapsed_s - INTERVAL_S) * 1000), 0)
-        facts["instantaneous_ops_per_sec"] = int((statistics.commands_total - last_commands) / elapsed_s)
-        facts["instantaneous_input_kbps"] = (statistics.net_input_bytes - last_input) / elapsed_s / 1024
-        facts["instantaneous_output_kbps"] = (statistics.net_output_bytes - last_output) / elapsed_s / 1024
+        facts.loop_lag_ms = max(int((elapsed_s - INTERVAL_S) * 1000), 0)
+        facts.instantaneous_ops_per_sec = int((statistics.commands_total - last_commands) / elapsed_s)
+        facts.instantaneous_input_kbps = (statistics.net_input_bytes - last_input) / elapsed_s / 1024
+        facts.instantaneous_output_kbps = (statistics.net_output_bytes - last_output) / elapsed_s / 1024
         last_at, last_commands = now, statistics.commands_total
         last_input, last_output = statistics.net_input_bytes, statistics.net_output_bytes
-        facts.update(process_facts())
-        facts["disk"] = reactor.disk.statistics()
-        facts["peer_queue_bytes"] = {peer: link.queued_bytes for peer, link in links.items()}
+        measure_process(facts)
+        facts.disk = reactor.disk.statistics()
+        facts.peer_queue_bytes = {peer: link.queued_bytes for peer, link in links.items()}
         for handshakes in reactor.sockets.handshakes:
             handshakes.refuse_late(now)
         for link in links.values():
@@ -56,7 +57,7 @@ async def keep_house(reactor: Reactor) -> None:
                 node.coordinator.statistics.network.record(link.round_trip_us())
         reactor.sockets.resume_listeners()
         reactor.peers.hear()
-        facts["link_guard"].check()
+        facts.link_guard.check()
         reactor.clients.note_hang_ups()
         reactor.clients.close_idle(now)
         reactor.clients.close_hoarders()
@@ -65,11 +66,11 @@ async def keep_house(reactor: Reactor) -> None:
 async def measure_set_aside(reactor: Reactor) -> None:
     """While the disk is nearly full, measure how much of it the data takes that was set aside."""
     context = reactor.sockets.node.context
-    directory = Path(os.fsdecode(context.facts["dir"]))
+    directory = Path(os.fsdecode(context.facts.dir))
     while True:
         await trio.sleep(SET_ASIDE_INTERVAL_S)
         is_full = context.replica.writes_disabled == FULL
-        context.facts["set_aside_bytes"] = await trio.to_thread.run_sync(set_aside_bytes, directory) if is_full else 0
+        context.facts.set_aside_bytes = await trio.to_thread.run_sync(set_aside_bytes, directory) if is_full else 0
 
 
 async def trim_heap(reactor: Reactor) -> None:
@@ -85,16 +86,26 @@ async def trim_heap(reactor: Reactor) -> None:
         # After `maxmemory` was lowered, the first trim comes before anything is free.
         if began < rest_until and context.store.used_bytes + TRIM_FREED_BYTES > used_bytes:
             continue
-        if 0 < TRIM_RATIO * resident_bytes_max_of(context.settings, context.facts) < context.facts.get("rss_bytes", 0):
+        if (
+            0
+            < TRIM_RATIO * resident_bytes_max_of(context.settings, context.facts.rows_estimate)
+            < context.facts.rss_bytes
+        ):
             used_bytes = context.store.used_bytes
             await trio.to_thread.run_sync(malloc_trim, ctypes.c_size_t(0))
             rest_until = began + TRIM_REST * (trio.current_time() - began)
 
 
-def process_facts() -> dict[str, Any]:
-    """Return the memory and processor time of this process, and the memory of the machine."""
+def resident_bytes() -> int:
+    """Return the memory that this process takes now, or its peak where the system does not tell."""
+    if STATM.exists():
+        return int(STATM.read_text().split()[1]) * _PAGE_BYTES
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
+
+
+def measure_process(facts: ProcessFacts) -> None:
+    """Note the memory and processor time of this process, and the memory of the machine."""
     usage = resource.getrusage(resource.RUSAGE_SELF)
-    facts = {"used_cpu_user": usage.ru_utime, "used_cpu_sys": usage.ru_stime, "rss_peak_bytes": usage.ru_maxrss * 1024}
-    facts["total_system_memory"] = _SYSTEM_BYTES
-    facts["rss_bytes"] = int(STATM.read_text().split()[1]) * _PAGE_BYTES if STATM.exists() else facts["rss_peak_bytes"]
-    return facts
+    facts.used_cpu_user, facts.used_cpu_sys = usage.ru_utime, usage.ru_stime
+    facts.rss_peak_bytes, facts.rss_bytes = usage.ru_maxrss * 1024, resident_bytes()
+    facts.total_system_memory = _SYSTEM_BYTES

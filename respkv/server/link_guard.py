@@ -16,6 +16,7 @@ from __future__ import annotations
 from respkv.config.founders import is_loopback
 from respkv.config.link_policy import LinkPolicy, policy_of
 from respkv.config.settings import Settings
+from respkv.engine.process_facts import ProcessFacts
 from respkv.ids import NodeId
 from respkv.server.peers import OutgoingLink, PeerChannel, Peers
 
@@ -68,16 +69,14 @@ class LinkGuard:
         for outgoing in peers.links.values():
             if peers.is_outdated(outgoing):
                 outgoing.wants_dialler.set()
-        peers.sockets.node.context.facts.update(self._figures())
+        self._count_links(peers.sockets.node.context.facts)
 
-    def _figures(self) -> dict[str, int]:
+    def _count_links(self, facts: ProcessFacts) -> None:
         used = [link.credentials for _, link in self._open_links()]
         failing = [link for link in self._peers.links.values() if link.renewal_problem]
-        return {
-            "links_without_tls": sum(not each.has_tls for each in used),
-            "links_with_previous_secret": sum(each.secret == self._policy.previous for each in used),
-            "links_not_renewed": sum(map(self._peers.is_outdated, failing)),
-        }
+        facts.links_without_tls = sum(not each.has_tls for each in used)
+        facts.links_with_previous_secret = sum(each.secret == self._policy.previous for each in used)
+        facts.links_not_renewed = sum(map(self._peers.is_outdated, failing))
 
     def _log_change(self, policy: LinkPolicy) -> None:
         sockets, before = self._peers.sockets, self._policy

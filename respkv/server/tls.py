@@ -80,6 +80,15 @@ class Certificates:
                 raise ConfigurationError(_expiry_text(settings, directive, certificate))
         return contexts
 
+    def prepare(self, settings: Settings, *, wall_ms: int) -> Callable[[], None]:
+        """Like `read`, but return a function that puts the result in force."""
+        contexts = self.read(settings, wall_ms=wall_ms)
+
+        def use() -> None:
+            self.contexts = contexts
+
+        return use
+
 
 def _wall_ms() -> int:
     return time.time_ns() // 1_000_000

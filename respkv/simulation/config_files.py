@@ -6,12 +6,13 @@ import hashlib
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from pathlib import PurePath
-from typing import Any, Final
+from typing import Final
 
 from respkv.config.conf_file import configure
 from respkv.config.conf_lines import USER, ConfLines
 from respkv.config.settings import Settings
 from respkv.engine.acl_file import read_file, read_lines
+from respkv.engine.process_facts import ProcessFacts
 
 CONF_NAME: Final = "respkv.conf"
 ACL_NAME: Final = "users.acl"
@@ -119,6 +120,6 @@ class ConfigFiles:
         rules = {name: user.rules() for name, user in users.items()}
         return start.settings, ConfLines.of(start.values, rules, sources=start.sources, read_ms=wall_ms)
 
-    def facts(self) -> dict[str, Any]:
+    def facts(self) -> ProcessFacts:
         """Return what CONFIG REWRITE, ACL SAVE and ACL LOAD need."""
-        return {"config": self._conf, "aclfile": self._acl}
+        return ProcessFacts(config=self._conf, aclfile=self._acl)

@@ -115,7 +115,7 @@ def test_the_uptime_of_a_node_that_started_with_a_wrong_clock(skew_ms):
     scene.run(20)
     scene.process(2).start()
     context = scene.node(2).context
-    context.facts |= {"rss_bytes": 1, "code": "compiled"}
+    context.facts.rss_bytes, context.facts.code = 1, "compiled"
     scene.run(30)
     for index in (0, 2):
         nodes = json.loads(scene.ask(index, "RESPKV STATUS")[0])["nodes"]

@@ -41,7 +41,7 @@ def test_rewrite_keeps_comments(tmp_path: Path) -> None:
     path = tmp_path / "respkv.conf"
     path.write_text("# mine\nport 7001\ntimeout 5\n")
     path.chmod(0o644)
-    process.node.context.facts["config"] = ConfigFile(str(path))
+    process.node.context.facts.config = ConfigFile(str(path))
     process.settings.timeout = 5
     client("CONFIG", "SET", "timeout", "9", "slowlog-max-len", "128")
     assert client("CONFIG", "REWRITE") == b"OK"
@@ -94,7 +94,7 @@ def test_a_password_that_is_not_in_the_file_is_remembered_and_reported(tmp_path:
     world = World(2)
     context, client = world.processes[0].node.context, world.connect()
     (tmp_path / "respkv.conf").write_text("port 7001\n")
-    context.facts["config"] = ConfigFile(str(tmp_path / "respkv.conf"))
+    context.facts.config = ConfigFile(str(tmp_path / "respkv.conf"))
     client("CONFIG", "SET", "requirepass", "secret")
     assert context.last_start.set_password
     assert unfinished(world, client) == ["", "password,rewrite"]
@@ -110,7 +110,7 @@ def test_acl_load_gives_all_nodes_a_password_that_is_the_requirepass_of_one(tmp_
     world = World(2)
     client = world.connect()
     (tmp_path / "users.acl").write_text("user default on >secret ~* &* +@all\n")
-    world.processes[0].node.context.facts["aclfile"] = ConfigFile(str(tmp_path / "users.acl"))
+    world.processes[0].node.context.facts.aclfile = ConfigFile(str(tmp_path / "users.acl"))
     client("CONFIG", "SET", "requirepass", "secret")
     assert client("ACL", "LOAD") == b"OK"
     assert world.connect(1).ask("PING").startswith(b"-NOAUTH")

@@ -136,9 +136,8 @@ def test_memory_of_the_process_and_of_the_records(maxmemory: str) -> None:
     world = World(1, maxmemory=maxmemory)
     client = world.connect()
     # The current value can exceed the peak, because it is read later.
-    world.processes[0].node.context.facts.update(
-        rss_bytes=60 << 20, rss_peak_bytes=59 << 20, rss_startup_bytes=40 << 20
-    )
+    facts = world.processes[0].node.context.facts
+    facts.rss_bytes, facts.rss_peak_bytes, facts.rss_startup_bytes = 60 << 20, 59 << 20, 40 << 20
     for number in range(50):
         client("SET", f"key:{number}", "x" * 100)
     world.run(2.0)

@@ -52,7 +52,7 @@ def test_slow_commands_and_late_turns_are_events() -> None:
         process.is_alive = False
     # The processes have stopped, and the first node has not noticed yet.
     assert str(client("STRLEN", "a")).startswith("TIMEOUT")
-    world.processes[0].node.context.facts["loop_lag_ms"] = 130
+    world.processes[0].node.context.facts.loop_lag_ms = 130
     world.run(1.5)
     latest = {name: worst for name, _, _, worst in client("LATENCY", "LATEST")}
     assert latest[b"command"] >= 500

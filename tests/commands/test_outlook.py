@@ -120,7 +120,7 @@ def test_memory_and_indexes_are_shown_as_the_nodes_publish_them(monkeypatch):
     scene.ask(1, "CONFIG SET maxmemory 64mb")
     scene.ask(0, "FT.CREATE books SCHEMA t TEXT", "SELECT 1", "FT.CREATE films SCHEMA t TEXT")
     for index in (0, 1):
-        scene.node(index).context.facts["rss_bytes"] = (50 + index) << 20
+        scene.node(index).context.facts.rss_bytes = (50 + index) << 20
     scene.run(5)
     memory = line_of(status_of(scene), "Memory").text
     assert f"of maxmemory 64.0 MiB ({names[1]}); processes up to 51.0 MiB of " in memory

@@ -41,7 +41,7 @@ def test_node_whose_turns_are_late_sends_no_speculative_requests() -> None:
     world = World(1)
     node = world.processes[0].node
     for lag_ms, is_allowed in ((60, False), (3, True)):
-        node.context.facts["loop_lag_ms"] = lag_ms
+        node.context.facts.loop_lag_ms = lag_ms
         world.run(1.0 + SLACK_S)
         assert node.coordinator.deadlines.speculation_allowed is is_allowed
 
@@ -62,9 +62,9 @@ def test_background_work_of_any_node_slows_down_while_clients_of_another_wait() 
 
     assert rate_after(5, works=False) == floor
     assert rate_after(10, works=True) > 1.5 * floor
-    resting.context.facts["loop_lag_ms"] = 10_000
+    resting.context.facts.loop_lag_ms = 10_000
     assert rate_after(10, works=True) == floor
-    resting.context.facts["loop_lag_ms"] = 0
+    resting.context.facts.loop_lag_ms = 0
     assert rate_after(10, works=True) > 1.5 * floor
     assert rate_after(3, works=False) == floor
 

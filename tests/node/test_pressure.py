@@ -209,7 +209,7 @@ def test_all_nodes_show_which_process_exceeds_its_memory() -> None:
     client, limit = world.connect(1), (150 + 32 + 150) << 20
     assert f"used_memory_rss_max:{limit}\r\n" in client("INFO", "memory").decode()
     for rss_bytes, expected in ((limit + 1, [False, True]), (limit, [False, False])):
-        world.nodes[0].context.facts["rss_bytes"] = rss_bytes
+        world.nodes[0].context.facts.rss_bytes = rss_bytes
         world.run(3.0)
         nodes = msgspec.json.decode(client("RESPKV", "STATUS"))["nodes"]
         assert sorted(node["memory_exceeded"] for node in nodes) == expected

@@ -5,19 +5,21 @@ from types import SimpleNamespace
 import trio
 import trio.testing
 
+from respkv.engine.process_facts import ProcessFacts
 from respkv.server import housekeeping
-from respkv.server.housekeeping import process_facts
+from respkv.server.housekeeping import measure_process
 
 
 def test_the_memory_of_the_process_is_part_of_the_machines() -> None:
-    facts = process_facts()
-    assert 0 < facts["rss_bytes"] < facts["total_system_memory"]
-    assert 0 < facts["rss_peak_bytes"] < facts["total_system_memory"]
+    facts = ProcessFacts()
+    measure_process(facts)
+    assert 0 < facts.rss_bytes < facts.total_system_memory
+    assert 0 < facts.rss_peak_bytes < facts.total_system_memory
 
 
 def test_the_rest_after_a_trim_ends_when_much_data_has_left_memory(monkeypatch) -> None:
     store = SimpleNamespace(used_bytes=500 << 20)
-    context = SimpleNamespace(settings=None, facts={"rss_bytes": 600 << 20}, store=store)
+    context = SimpleNamespace(settings=None, facts=ProcessFacts(rss_bytes=600 << 20), store=store)
     trimmed_at = []
 
     async def slow_trim(*_) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 from respkv import formats
 from respkv.cluster.state import NODE_FILE, RING_FILE
 from respkv.config.conf_file import configure
+from respkv.engine.process_facts import ProcessFacts
 from respkv.node import turns
 from respkv.node.membership.addresses import ADDRESSES_FILE, encode_addresses
 from respkv.node.startup import Startup
@@ -68,7 +69,7 @@ class Members(World):
         process.files |= startup.new_files
         restoration = startup.restore([], now=self.now, connect=lambda _: None)
         restoration.read_tables(DictTables())
-        facts = {"config": ConfigFile(start.conf_file), "aclfile": ConfigFile(start.settings.aclfile)}
+        facts = ProcessFacts(config=ConfigFile(start.conf_file), aclfile=ConfigFile(start.settings.aclfile))
         rng = random.Random(self.rng.random())
         process.node = startup.build_node(
             restoration,

@@ -98,7 +98,7 @@ def cluster_myshardid(request: Request) -> bytes:
 @command("CLUSTER|LINKS", flags="stale", since="7.0.0", tips="nondeterministic_output")
 def cluster_links(request: Request) -> bytes:
     """Shows this node's connections to its peers. The time at which a link was opened is not known."""
-    queued = request.context.facts.get("peer_queue_bytes", {})
+    queued = request.context.facts.peer_queue_bytes
     links = [
         {
             "direction": "to",

@@ -20,7 +20,7 @@ from respkv.placement.ring import Ring
 
 def note_ignored(context: Context, given: Iterable[str]) -> None:
     """Log which of the given directives have no effect. Each is named once in the life of a node."""
-    noted: set[str] = context.facts.setdefault("ignored_directives", set())
+    noted = context.facts.ignored_directives
     if names := sorted((IGNORED.keys() & given) - noted):
         noted.update(names)
         context.turn.events.append(

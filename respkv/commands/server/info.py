@@ -130,6 +130,7 @@ def _cluster(context: Context, mode: PortMode | None = None) -> Fields:
 # INFO version: The release of respkv.
 def _server(context: Context, mode: PortMode | None = None) -> Fields:
     facts, turn, mode = context.facts, context.turn, mode or context.modes.usual
+    usual_port = context.settings.client_port if facts.tcp_port is None else facts.tcp_port
     uptime_s = int(turn.now - context.started)
     return {
         "redis_version": redis_version(context, earlier=EARLIER_IN_INFO),
@@ -138,25 +139,25 @@ def _server(context: Context, mode: PortMode | None = None) -> Fields:
         "redis_mode": mode.name,
         # This is Valkey's word.
         **({"server_mode": mode.name} if mode.kind else {}),
-        "os": facts.get("os", ""),
+        "os": facts.os,
         "arch_bits": 64,
         "monotonic_clock": "POSIX clock_gettime",
         "multiplexing_api": "epoll",
-        "process_id": facts.get("process_id", 0),
-        "process_supervised": facts.get("supervisor", "no"),
+        "process_id": facts.process_id,
+        "process_supervised": facts.supervisor,
         "run_id": _run_id(context),
-        "tcp_port": mode.port.number if mode.port else facts.get("tcp_port", context.settings.client_port),
+        "tcp_port": mode.port.number if mode.port else usual_port,
         "server_time_usec": turn.wall_ms * 1000,
         "uptime_in_seconds": uptime_s,
         "uptime_in_days": uptime_s // 86400,
         "hz": 10,
         "configured_hz": 10,
         "lru_clock": turn.wall_ms // 1000 & 0xFFFFFF,
-        "executable": facts.get("executable", ""),
-        "config_file": facts.get("config_file") or "",
+        "executable": facts.executable,
+        "config_file": facts.config_file,
         "io_threads_active": 0,
-        "respkv_version": facts.get("version", ""),
-        "python_version": facts.get("python_version", ""),
+        "respkv_version": facts.version,
+        "python_version": facts.python_version,
     }
 
 
@@ -195,7 +196,7 @@ def memory_fields(context: Context, database: int = 0) -> Fields:
     """
     facts, limit = context.facts, context.settings.maxmemory
     used, peak = context.store.used_bytes, context.store.measure_peak()
-    rss, total = facts.get("rss_bytes", 0), facts.get("total_system_memory", 0)
+    rss, total = facts.rss_bytes, facts.total_system_memory
     overhead = max(rss - used, 0)
     scripts = context.executor.host.scripts
     lua, libraries = scripts.used_bytes(), scripts.loaded_libraries()
@@ -204,14 +205,14 @@ def memory_fields(context: Context, database: int = 0) -> Fields:
         "used_memory_human": human(used),
         "used_memory_rss": rss,
         "used_memory_rss_human": human(rss),
-        "used_memory_rss_peak": max(facts.get("rss_peak_bytes", 0), rss),
-        "used_memory_rss_max": resident_bytes_max_of(context.settings, facts),
+        "used_memory_rss_peak": max(facts.rss_peak_bytes, rss),
+        "used_memory_rss_max": resident_bytes_max_of(context.settings, facts.rows_estimate),
         "used_memory_hints": context.hints.memory_bytes,
         "used_memory_peak": peak,
         "used_memory_peak_human": human(peak),
         "used_memory_peak_perc": f"{used / peak * 100 if peak else 100:.2f}%",
         "used_memory_overhead": overhead,
-        "used_memory_startup": facts.get("rss_startup_bytes", 0),
+        "used_memory_startup": facts.rss_startup_bytes,
         "used_memory_dataset": used,
         "used_memory_dataset_perc": f"{100 * used / max(used + overhead, 1):.2f}%",
         "total_system_memory": total,
@@ -229,7 +230,7 @@ def memory_fields(context: Context, database: int = 0) -> Fields:
         "mem_fragmentation_ratio": 1.0,
         "mem_not_counted_for_evict": 0,
         "mem_clients_normal": sum(client.out_bytes for client in context.clients.values()),
-        "mem_cluster_links": sum(facts.get("peer_queue_bytes", {}).values()),
+        "mem_cluster_links": sum(facts.peer_queue_bytes.values()),
         "mem_allocator": "malloc",
         **_zeros("mem_fragmentation_bytes mem_replication_backlog mem_clients_slaves mem_aof_buffer"),
         **_zeros("active_defrag_running lazyfree_pending_objects lazyfreed_objects"),
@@ -255,13 +256,13 @@ def _stats(context: Context) -> Fields:
     return {
         "total_connections_received": statistics.connections_received_total,
         "total_commands_processed": statistics.commands_total,
-        "instantaneous_ops_per_sec": facts.get("instantaneous_ops_per_sec", 0),
+        "instantaneous_ops_per_sec": facts.instantaneous_ops_per_sec,
         "total_net_input_bytes": statistics.net_input_bytes,
         "total_net_output_bytes": statistics.net_output_bytes,
         "total_net_repl_input_bytes": statistics.peer_input_bytes,
         "total_net_repl_output_bytes": statistics.peer_output_bytes,
-        "instantaneous_input_kbps": float(facts.get("instantaneous_input_kbps", 0)),
-        "instantaneous_output_kbps": float(facts.get("instantaneous_output_kbps", 0)),
+        "instantaneous_input_kbps": facts.instantaneous_input_kbps,
+        "instantaneous_output_kbps": facts.instantaneous_output_kbps,
         "rejected_connections": statistics.connections_rejected_total,
         "expired_subkeys": context.coordinator.statistics.keys.expired_fields_total,
         "expired_keys": statistics.expired_keys,
@@ -316,7 +317,7 @@ def _replication(context: Context, client: Client | None = None) -> Fields:
 
 
 def _cpu(context: Context) -> Fields:
-    system, user = (f"{context.facts.get(name, 0.0):.6f}" for name in ("used_cpu_sys", "used_cpu_user"))
+    system, user = (f"{seconds:.6f}" for seconds in (context.facts.used_cpu_sys, context.facts.used_cpu_user))
     return {
         "used_cpu_sys": system,
         "used_cpu_user": user,

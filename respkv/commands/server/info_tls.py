@@ -9,7 +9,7 @@ from respkv.engine.context import Context
 
 def tls_fields(context: Context) -> dict[str, Any]:
     """The serial is `none` if there is no such certificate. The seconds are 0 then, and after the expiry."""
-    certificates = context.facts.get("certificates")
+    certificates = context.facts.certificates
     fields: dict[str, Any] = {}
     for role in ("server", "client", "ca"):
         found = certificates.contexts.first_to_expire(role) if certificates else None

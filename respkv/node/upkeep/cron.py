@@ -7,17 +7,17 @@ turns that answered clients is divided equally among the commands of that second
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 from respkv import formats
 from respkv.background.local_node import LocalNode
 from respkv.cluster import published
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
-from respkv.cluster.overview import DISABLED, INTERPRETED, Overview, encode_overview, mark_of_index
+from respkv.cluster.overview import DISABLED, Overview, encode_overview, mark_of_index
 from respkv.config.link_policy import unfinished_changes
 from respkv.config.memory import resident_bytes_max_of
 from respkv.config.settings import Settings
 from respkv.engine.latencies import estimate_untimed
+from respkv.engine.process_facts import ProcessFacts
 from respkv.engine.table import all_entries
 from respkv.leader.waking import Waking
 from respkv.metrics import NodeStatistics, SlowEvents
@@ -60,7 +60,7 @@ class Cron:
         self,
         local: LocalNode,
         *,
-        facts: dict[str, Any],
+        facts: ProcessFacts,
         settings: Settings,
         slow_events: SlowEvents,
         statistics: NodeStatistics,
@@ -181,13 +181,13 @@ class Cron:
         self._publish_unless_empty(published.INDEXES_LACKING, figures["indexes_lacking"])
         self._publish_unless_empty(published.STARTUP_SCAN, self._startup_scan.percent_left())
         self._publish_unless_empty(published.MEMORY_FULL, 1 if self._store.elements.is_full else 0)
-        is_exceeded = 0 < resident_bytes_max_of(self._settings, self._facts) < self._facts.get("rss_bytes", 0)
+        is_exceeded = 0 < resident_bytes_max_of(self._settings, self._facts.rows_estimate) < self._facts.rss_bytes
         self._publish_unless_empty(published.MEMORY_EXCEEDED, 1 if is_exceeded else 0)
         self.publish_unfinished()
 
     def publish_unfinished(self) -> None:
         """Tell all nodes at once, so that a lifted `hold-format` refuses no further command."""
-        of_links = unfinished_changes(self._settings, links_not_renewed=self._facts.get("links_not_renewed", 0))
+        of_links = unfinished_changes(self._settings, links_not_renewed=self._facts.links_not_renewed)
         words = [of_links, published.HOLD if self._settings.hold_format else "", *self._cluster.unmet_consistency()]
         if self._refused_scripts.are_recent(self._turn.now) and self._cluster.is_distributed:
             words.append(published.CROSS_SLOT)
@@ -202,24 +202,24 @@ class Cron:
 
     def _publish_overview(self) -> None:
         """Only a server has a process, and measures it."""
-        if "rss_bytes" in self._facts:
+        if self._facts.rss_bytes:
             building, lacking = self._indexing.unready()
-            set_aside_bytes = self._facts.get("set_aside_bytes", 0)
+            set_aside_bytes = self._facts.set_aside_bytes
             started_unix_s = self._turn.wall_ms / 1000 - (self._turn.now - self._started)
             if abs(started_unix_s - self._started_unix_s) >= START_DRIFT_S:
                 self._started_unix_s = max(round(started_unix_s), 0)
-            certificates = self._facts.get("certificates")
+            certificates = self._facts.certificates
             overview = Overview(
                 used_bytes=max(self._store.used_bytes, 0),
                 used_bytes_max=self._settings.maxmemory,
-                process_bytes=self._facts["rss_bytes"],
-                process_bytes_max=resident_bytes_max_of(self._settings, self._facts),
+                process_bytes=self._facts.rss_bytes,
+                process_bytes_max=resident_bytes_max_of(self._settings, self._facts.rows_estimate),
                 building=[mark_of_index(place) for place in building],
                 lacking=[mark_of_index(place) for place in lacking],
                 set_aside_bytes=set_aside_bytes,
                 is_set_aside_redundant=set_aside_bytes > 0 and self._is_redundant(),
                 started_unix_s=self._started_unix_s,
-                code=DISABLED if self._facts.get("is_compiled_code_off") else self._facts.get("code", INTERPRETED),
+                code=DISABLED if self._facts.is_compiled_code_off else self._facts.code,
                 certificate_expires_unix_s=certificates.contexts.expires_unix_s if certificates else 0,
             )
             self._membership.publish(published.OVERVIEW, encode_overview(overview))
@@ -230,7 +230,7 @@ class Cron:
 
     def _check_lag(self) -> None:
         """While this node's own turns are late, it must not conclude that other nodes are slow."""
-        threshold_ms, lag_ms = self._settings.latency_monitor_threshold, self._facts.get("loop_lag_ms", 0)
+        threshold_ms, lag_ms = self._settings.latency_monitor_threshold, self._facts.loop_lag_ms
         is_late = lag_ms >= LATE_MS
         self._deadlines.speculation_allowed = not is_late
         self._background.beat(loop_is_late=is_late)

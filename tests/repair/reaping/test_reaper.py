@@ -337,7 +337,7 @@ def test_info_names_replicas_that_differ() -> None:
 @pytest.mark.parametrize("maxmemory", ["0", "100kb"])
 def test_reaping_keeps_up_with_clients_that_find_the_node_slow(maxmemory: str) -> None:
     scene = Scene(nodes=1, directives={"tombstone-grace": "1", "maxmemory": maxmemory}, memtable_bytes=1 << 15)
-    scene.node(0).context.facts["loop_lag_ms"] = 1000
+    scene.node(0).context.facts.loop_lag_ms = 1000
     per_s, counts = 1200, []
     for second in range(30):
         for tenth in range(10):
