@@ -1,7 +1,8 @@
 """Run the checks of the project, for `tools/test`. A failed check does not stop the others.
 
-Tests with the marker `slow` run only with `--all`. All other arguments go to pytest, which ends with a
-list of the ten slowest tests.
+Tests with the marker `slow` run only with `--all` or a path. `selection` finds the tests for a source file.
+`--stage=NAME` runs one part of `--all`. All other arguments go to pytest, which ends with a list of the ten slowest
+tests.
 """
 
 from __future__ import annotations
@@ -10,9 +11,11 @@ import os
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 from respkv.compilation import SWITCH
+from tools.selection import SelectionError, select
 
 BIN = Path(sys.executable).parent
 STATIC_STEPS = {
@@ -25,6 +28,15 @@ ON_WORKERS = ["-n", "3", "--dist", "loadgroup"]
 makes the groups."""
 SHOW_SLOWEST = "--durations=10"
 ALL = "--all"
+STAGE = "--stage="
+STATIC = "static"
+TEST_STAGES = {
+    "unit": ["--compiled-scenes=without", "-m", "not cluster"],
+    "real-nodes": ["--compiled-scenes=without", "-m", "cluster"],
+    "scenes": ["--compiled-scenes=only"],
+}
+"""Options of pytest. Each test is in exactly one stage. `.ci/run` has the same names."""
+EXIT_USAGE = 2
 EXIT_NO_TESTS = 5
 EXIT_INTERRUPTED = 130
 
@@ -51,10 +63,11 @@ def run_pytest(name: str, options: list[str]) -> int:
     return code
 
 
-def run_tests(arguments: list[str]) -> int:
+def run_tests(arguments: list[str], *, has_paths: bool) -> int:
     """Run the selected tests, and return an exit code of pytest."""
-    print("tests" if ALL in arguments else f"tests, without the slow ones ({ALL} adds them)", flush=True)
-    selection = ["--timing"] if ALL in arguments else ["-m", "not slow"]
+    is_quick = ALL not in arguments and not has_paths
+    print(f"tests, without the slow ones ({ALL} adds them)" if is_quick else "tests", flush=True)
+    selection = ["-m", "not slow"] if is_quick else ["--timing"] if ALL in arguments else []
     options = [*ON_WORKERS, SHOW_SLOWEST, *selection, *(argument for argument in arguments if argument != ALL)]
     if ALL not in arguments or os.environ.get(SWITCH, "no") == "no":
         return run_pytest("tests", options)
@@ -64,19 +77,42 @@ def run_tests(arguments: list[str]) -> int:
     return max((code for code in codes if code != EXIT_NO_TESTS), key=abs, default=EXIT_NO_TESTS)
 
 
-def main(arguments: list[str]) -> int:
-    """Run all checks. Return the exit code of pytest, or 1 if only another check failed."""
+def run_checks(tests: Callable[[], int]) -> int:
+    """Run the static checks and some tests. Return the exit code of pytest, or 1 if only another check failed."""
     # Without its cache, mypy takes most of a minute. So it runs while the tests wait for their nodes.
     with start_check("nice", "-n", "19", BIN / "mypy") as types:
         failed = [
             name for name, step in STATIC_STEPS.items() if not has_passed(name, start_check(BIN / step[0], *step[1:]))
         ]
-        code = run_tests(arguments)
+        code = tests()
         if not has_passed("types", types):
             failed.append("types")
     if failed:
         print(f"failed besides the tests: {', '.join(failed)}")
     return code or int(bool(failed))
+
+
+def run_stage(stage: str, arguments: list[str]) -> int:
+    """Run one part of what `--all` runs, and return its exit code."""
+    if stage == STATIC:
+        return run_checks(lambda: 0)
+    if stage not in TEST_STAGES:
+        print(f"unknown stage '{stage}': choose one of {', '.join([STATIC, *TEST_STAGES])}", file=sys.stderr)
+        return EXIT_USAGE
+    others = [argument for argument in arguments if argument != ALL]
+    return run_pytest(stage, [*ON_WORKERS, SHOW_SLOWEST, "--timing", *TEST_STAGES[stage], *others])
+
+
+def main(arguments: list[str]) -> int:
+    stages = [argument.removeprefix(STAGE) for argument in arguments if argument.startswith(STAGE)]
+    try:
+        paths, others = select([argument for argument in arguments if not argument.startswith(STAGE)])
+    except SelectionError as error:
+        print(error, file=sys.stderr)
+        return EXIT_USAGE
+    if stages:
+        return run_stage(",".join(stages), [*others, *paths])
+    return run_checks(lambda: run_tests([*others, *paths], has_paths=bool(paths)))
 
 
 if __name__ == "__main__":

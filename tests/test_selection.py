@@ -1,0 +1,57 @@
+"""`tools/test PATH` finds the tests that guard a file, and `.ci/run` knows its stages."""
+
+from __future__ import annotations
+
+import pytest
+
+from tools import checks
+from tools.selection import ALSO_GUARDED_BY, ROOT, patched_files, scenes, select
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("source", "test"),
+    [
+        ("respkv/cluster/verdicts.py", "tests/cluster/test_verdicts.py"),
+        ("respkv/engine/plans/own_copies.py", "tests/engine/test_confirmed_copies.py"),
+        ("respkv/cli/ready.py", "tests/processes/test_ready.py"),
+        ("respkv/commands/keys/scan.py", "tests/commands/test_small_scans.py"),
+        ("respkv/commands/server/revoking.py", "tests/node/test_edits.py"),
+        ("respkv/moments", "tests/moments/test_taking.py"),
+        (
+            "respkv/leader/executor.py",
+            "tests/cluster/test_failover.py::test_a_former_leader_does_not_give_the_result_of_the_new_one",
+        ),
+    ],
+)
+def test_a_source_selects_its_tests(source: str, test: str) -> None:
+    tests, others = select([source, "-x"])
+    assert test in tests
+    assert "tests/node/test_failover.py" not in tests
+    assert others == ["-x"]
+
+
+def test_the_value_of_an_option_is_no_path() -> None:
+    options = ["-k", "tools", "--ignore", "tests/cli", "-n", "0"]
+    assert select([*options, "tests/cluster"]) == (["tests/cluster"], options)
+
+
+@pytest.mark.slow
+def test_all_scenes_are_found_and_all_named_files_exist() -> None:
+    assert [bug for bug, tests in scenes().items() if not tests or not any(patched_files().get(bug, ()))] == []
+    assert all((ROOT / path).is_file() for source, tests in ALSO_GUARDED_BY.items() for path in (source, *tests))
+
+
+@pytest.mark.slow
+def test_a_file_without_tests_is_an_error(capsys: pytest.CaptureFixture[str]) -> None:
+    assert checks.main(["LICENSE"]) == checks.EXIT_USAGE
+    assert "no tests found for LICENSE" in capsys.readouterr().err
+
+
+def test_an_unknown_stage_is_refused_with_the_choices(capsys: pytest.CaptureFixture[str]) -> None:
+    assert checks.main(["--stage=units"]) == checks.EXIT_USAGE
+    assert capsys.readouterr().err == "unknown stage 'units': choose one of static, unit, real-nodes, scenes\n"
+
+
+def test_ci_offers_the_same_stages() -> None:
+    assert f"\n{' | '.join([checks.STATIC, *checks.TEST_STAGES])}) stage=" in (ROOT / ".ci/run").read_text()
