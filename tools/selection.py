@@ -1,7 +1,8 @@
 """Find the tests that guard a source file, for `tools/test PATH`. `python -m tools.selection PATH...` lists them.
 
 These are the test files that import the file, those with a similar name, and the scenes whose planted bugs patch it.
-A file that is mostly tested from the outside, by commands, has further tests in `ALSO_GUARDED_BY`.
+A file that is mostly tested from the outside, by commands, has further tests in `ALSO_GUARDED_BY`. A file without
+any gets those of the files that import it, or else the tests of its package.
 
 Files are parsed and never imported, because importing all tests takes a long time.
 """
@@ -147,6 +148,16 @@ def guards_of(source: Path) -> set[str]:
     return found.union(*(tests for bug, tests in scenes().items() if source in patched_files().get(bug, ())))
 
 
+def _indirect_guards_of(source: Path) -> set[str]:
+    package = source.relative_to(ROOT).parts[:-1]
+    if package[:1] != ("respkv",) or source.suffix != ".py":
+        return set()
+    users = [file for file in (ROOT / "respkv").rglob("*.py") if _imports(file.read_text(), source)]
+    folders = [TESTS.joinpath(*package[1:end]) for end in range(len(package), 1, -1)]
+    nearest = [str(folder.relative_to(ROOT)) for folder in folders if folder.is_dir()][:1]
+    return {test for user in users for test in guards_of(user)} or set(nearest)
+
+
 def tests_for(argument: str) -> set[str]:
     """Return the tests for a path. Raises SelectionError if there are none."""
     path = (ROOT / argument.partition("::")[0]).resolve()
@@ -155,7 +166,7 @@ def tests_for(argument: str) -> set[str]:
     if path.is_relative_to(TESTS) and (path.is_dir() or path.name.startswith("test_")):
         return {argument}
     found = {test for source in (path.rglob("*.py") if path.is_dir() else [path]) for test in guards_of(source)}
-    if not found:
+    if not (found := found or _indirect_guards_of(path)):
         raise SelectionError(
             f"no tests found for {argument}: no test file imports it or has a similar name, and no planted bug with a "
             "scene patches it. Name a test file instead, or add one to ALSO_GUARDED_BY in tools/selection.py"
