@@ -50,6 +50,7 @@ def test_the_consumer_of_the_guide_keeps_an_equal_copy(tmp_path: Path) -> None:
             wait_until("the backlog is empty", lambda: node.info("repair")["respkv_change_stream_backlog_names"] == "0")
 
         data.mset({"cart:1": "a", "cart:2": "b", "other": "c"})
+        data.sadd("cart:set", "is skipped")
         wait_for_reports()
         with consumer(tmp_path, node.port):
             wait_for_copy({b"cart:1": b"a", b"cart:2": b"b"})
