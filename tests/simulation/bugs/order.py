@@ -57,4 +57,4 @@ def read_overtakes_watch() -> list[Patch]:
         users = holders_of(self, command, *others)
         return dict.fromkeys(users, READS) if command.shown_name == "watch" else users
 
-    return [(Dispatcher, "users_of", as_read)]
+    return [(Dispatcher, "holders_of", as_read)]

@@ -60,7 +60,7 @@ def loaded_key_counted_twice() -> list[Patch]:
                 store.key_counts.count_row(partition, key, record)
         startup_scan(store, partition, rows, *rest, **options)
 
-    return [(store_loading, "survey", counting_all)]
+    return [(store_loading, "startup_scan", counting_all)]
 
 
 @bug("unloaded key counted twice")
