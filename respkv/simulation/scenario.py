@@ -295,7 +295,9 @@ class Scenario:
 
     @property
     def has_streams(self) -> bool:
-        return Feature.CHANGE_STREAMS in self.features and formats.CHANGE_STREAMS.is_in(self.first_format)
+        return Feature.CHANGE_STREAMS in self.features and formats.CHANGE_STREAMS.is_in(
+            min(self.first_format, self.newest_format)
+        )
 
     def is_expiring_set(self, key: bytes) -> bool:
         """Return whether a key, as clients name it, is a set of the family `f`. The others of that are hashes."""

@@ -157,3 +157,19 @@ def test_a_node_that_was_down_during_a_flush_causes_no_second_rescan() -> None:
     scene.process(absent).start()
     scene.wait_for_rest()
     assert scene.news() == []
+
+
+def test_a_replica_that_is_rebuilt_in_place_names_the_keys_that_it_lacked() -> None:
+    scene = Streamed(nodes=3)
+    key, outdated = scene.key_of(primary=scene.home), scene.process((scene.home + 1) % 3)
+    outdated.kill()
+    copy = outdated.disk.copy()
+    outdated.start()
+    scene.wait_for_rest()
+    assert scene.ask(scene.home, f"SET {key} v") == [b"OK"]
+    assert set(scene.news()) == {f"{key} changed"}
+    outdated.kill()
+    outdated.disk.put_back(copy)
+    outdated.start()
+    scene.wait_for_rest()
+    assert set(scene.news()) == {f"{key} changed"}

@@ -6,6 +6,7 @@ whose `change_collector` appends them. Writes never wait for that.
 
 Rule 1: Every replica reports, whatever has changed its copy. A consumer may have read the key from one that was behind.
 Rule 2: A node does not report the partitions that it is still copying. Their other replicas have reported those keys.
+But a replica that is rebuilt in place does report, because consumers may have read its outdated copies.
 Rule 3: The backlog survives a crash: it is the last note in the log, and the keys that were logged after that note. So
 a note is written at the end of a turn, when the store has published its changes.
 Rule 4: Each freeze is followed by a note, because it lets the earlier log be deleted.
@@ -22,6 +23,7 @@ from respkv.background.local_node import LocalNode
 from respkv.config.change_streams import literal_prefix, patterns_in
 from respkv.config.memory import backlog_bytes_max
 from respkv.config.shared_config import flush_stamps_in
+from respkv.coordinator.routes import Route
 from respkv.databases import DATABASES, database_of, is_hidden, shown
 from respkv.errors import as_text
 from respkv.moments.notes import BacklogNote, Changes, backlog_note
@@ -77,6 +79,8 @@ class ChangeStreams:
         self._flush_stamps_at_start = flush_stamps_in(local.cluster.config)
         self._watches = _watches_of(note.patterns)
         self._was_holder = local.me in local.cluster.ring.holders
+        self._has_counted = self._was_holder and bool(note.patterns)
+        """Whether this directory may have answered reads while a stream was on."""
         self._is_sending = False
         self._note_at = 0.0
         self._failing_since: float | None = None
@@ -110,6 +114,7 @@ class ChangeStreams:
             self._patterns, self._flush_stamps, self._watches = patterns, stamps, _watches_of(patterns)
             self.must_note = True
         self._was_holder = local.me in local.cluster.ring.holders
+        self._has_counted = self._has_counted or (self._has_served() and not local.replica.rebuilding)
         if bool(patterns) != self.is_on:
             self.is_on = bool(patterns)
             (local.store.feed.add if patterns else local.store.feed.remove)(self)
@@ -131,9 +136,14 @@ class ChangeStreams:
         routes, now = self._local.table.routes, self._local.turn.now
         for partition, key, record in changes:
             # Without a record, the store has dropped a tombstone, or the copy of another node.
-            if len(record) and (partition >= len(routes) or routes[partition].local_confirms):  # Rule 2.
+            if len(record) and (partition >= len(routes) or self._reports(routes[partition])):
                 self._add(key, now)
         self._start()
+
+    def _reports(self, route: Route) -> bool:
+        """Apply rule 2."""
+        self._has_counted = self._has_counted or route.local_confirms
+        return route.local_confirms or (self._has_counted and self._local.me in route.primary_set)
 
     def on_flush(self, flush_stamps: dict[range, bytes]) -> None:
         """Do nothing, because `follow_config` sees each flush."""
