@@ -161,15 +161,17 @@ def test_a_node_that_was_down_during_a_flush_causes_no_second_rescan() -> None:
 
 def test_a_replica_that_is_rebuilt_in_place_names_the_keys_that_it_lacked() -> None:
     scene = Streamed(nodes=3)
-    key, outdated = scene.key_of(primary=scene.home), scene.process((scene.home + 1) % 3)
-    outdated.kill()
-    copy = outdated.disk.copy()
-    outdated.start()
-    scene.wait_for_rest()
-    assert scene.ask(scene.home, f"SET {key} v") == [b"OK"]
+    key, late = scene.key_of(primary=scene.home), (scene.home + 1) % 3
+    assert scene.ask(scene.home, f"SET {key} old") == [b"OK"]
     assert set(scene.news()) == {f"{key} changed"}
-    outdated.kill()
-    outdated.disk.put_back(copy)
-    outdated.start()
-    scene.wait_for_rest()
+    cuts = both_ways(late, *{0, 1, 2} - {late})
+    scene.cut(*cuts, breaks=True)
+    assert scene.ask(scene.home, f"SET {key} new") == [b"OK"]
+    assert set(scene.news()) == {f"{key} changed"}
+    assert scene.ask(late, "RESPKV QUORUM R 1", f"GET {key}") == [b"OK", b"old"]
+    # That is the state of a copied directory whose data cannot be set aside.
+    scene.node(late).topology.set_state(lacks_data=True, is_held=False)
+    scene.mend(*cuts, breaks=True)
+    scene.run(5.0)
+    assert scene.node(late).replica.rebuilding
     assert set(scene.news()) == {f"{key} changed"}
