@@ -27,7 +27,7 @@ def waiting_count():
 
 if __name__ == "__main__":
     fill()
-    assert app.control.delete_flushed() == COUNT
+    assert app.control.purge() == COUNT
     results = fill()
     print("filled", flush=True)
     assert waiting_count() == COUNT
