@@ -75,7 +75,7 @@ def test_a_flush_that_loses_its_majority_does_not_promise_all_or_nothing(monkeyp
         ("SET {a} v", "MOVE {a} 1", names.PUT, names.REMOVE),
         ("RPUSH {a} v", "LMOVE {a} {b} LEFT RIGHT", "RPUSH", names.TAKE),
         ("RPUSH {a} v", "BLMOVE {a} {b} LEFT RIGHT 1", "RPUSH", names.TAKE),
-        ("SADD {a} v", "SMOVE {a} {b} v", "SADD", names.TAKE),
+        ("SADD {a} v", "SMOVE {a} {b} v", names.GIVE_MEMBER, names.TAKE),
     ],
 )
 @pytest.mark.parametrize("is_last", [False, True])

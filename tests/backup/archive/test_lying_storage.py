@@ -95,7 +95,7 @@ def test_no_answer_of_a_proxy_makes_an_object_stored(s3, lie):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_second_of_the_retention_is_restored_after_the_storage_has_lied(s3, disk, seed):
-    """Only StorageAwayError is caught: a DamageError would end the chain."""
+    """Only StorageUnreachableError is caught: a DamageError would end the chain."""
     rng, node = random.Random(seed), Node(disk, s3)
     chain, s3.has_md5 = disk.uploader.chain, seed % 2 == 0
 
