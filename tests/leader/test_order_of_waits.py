@@ -115,7 +115,7 @@ def test_a_new_client_does_not_overtake_a_wait_that_is_being_renewed() -> None:
     scene = Scene(nodes=3)
     key = scene.key_of(primary=0)
     older, waits = scene.send(1, f"BLPOP {key} 0"), scene.node(0).executor.waits._waits
-    scene.wait_until(lambda: any(each.is_unreachable for each in waits.on(key.encode())), step_s=0.0005)
+    scene.wait_until(lambda: any(each.is_away for each in waits.on(key.encode())), step_s=0.0005)
     # The leader has asked for the renewal. A pause of the client's node delays it.
     scene.process(1).stop(0.2)
     newer = scene.send(0, f"RPUSH {key} 0 1", f"BLPOP {key} 0")
