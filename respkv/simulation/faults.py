@@ -203,7 +203,7 @@ class Faults:
             process.kill(**how)
             self._heal_after(self._rng.uniform(0.05, 3.0), process.start)
 
-    def unreachable(self) -> None:
+    def away(self) -> None:
         """A process is down for longer than `max-downtime`, so that the others remove tombstones without it."""
         living = self._living()
         if len(living) == len(self._world.processes):
