@@ -1,4 +1,4 @@
-"""The row `startup_scan` of `--size`: how long a restarted node counts its keys, at rest and beside clients.
+"""The row `survey` of `--size`: how long a restarted node counts its keys, at rest and beside clients.
 
 The node restarts at rest, beside 200 requests a second, and under eight connections that each keep 200 SETs of new keys
 in flight. The last may take three times as long as the first. All three are repeated without `maxmemory`. The row needs
