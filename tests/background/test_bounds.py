@@ -338,7 +338,7 @@ CASES: dict[str, tuple[str, Callable[[Cluster], Work], dict[str, Any]]] = {
     "keys expire, linearizable": ("Expiry Leaderships", keys_expire, ALONE | LINEARIZABLE),
     "eviction": ("Caches", keys_are_evicted, ALONE | {"directives": {"cluster-enabled": "no"}}),
     "flush": ("Flush Persistence", keys_are_flushed, ALONE),
-    "startup scan": ("TableSurvey RowReader", tables_are_surveyed, ALONE | {"rows_before_serving": 0}),
+    "startup scan": ("StartupScan RowReader", tables_are_surveyed, ALONE | {"rows_before_serving": 0}),
     "settling": ("Reaper", keys_are_settled, {}),
     "folding in large hashes": ("Shortening", partial(totals_are_folded, is_long=False), ALONE),
     "folding beside long values": ("Shortening", partial(totals_are_folded, is_long=True), {}),
