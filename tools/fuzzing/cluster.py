@@ -238,11 +238,9 @@ def _decide(world: World) -> None:
     for index, database in ((1, 1), (0, 2), (1, 3)):
         ask(world, index, f"CONFIG SET db{database}-consistency linearizable")
     _from_both("SELECT 1; INCR a; SELECT 2; SADD a b; GET c; SELECT 3; WATCH a; SET a b", then_s=0.3)(world)
-    # The other nodes report their changes to the leader of the streams.
-    for home in (1, 2, 3):
-        ask(world, 0, f"CONFIG SET change-stream-database {home} db0-change-stream *; MSET a 1 b 2")
-        run(world, 0.1)
-        ask(world, 0, "CONFIG SET db0-change-stream ")
+    # The first node leads database 15, so the others report their changes to it.
+    ask(world, 0, "CONFIG SET db15-consistency linearizable db0-change-stream *; MSET a 1 b 2")
+    run(world, 0.1)
 
 
 def _back_up(world: World) -> None:
