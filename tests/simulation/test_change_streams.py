@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from tests.simulation.scene import Scene, both_ways
 
 WATCHED = {"db15-consistency": "linearizable", "db0-change-stream": "k*"}
@@ -132,6 +134,7 @@ def test_the_database_of_the_streams_stays_linearizable_and_unwatched() -> None:
     assert "first unset db0-change-stream" in str(switching)
 
 
+@pytest.mark.sources
 def test_the_sender_starts_again_after_an_exception() -> None:
     scene = Streamed(nodes=1)
     backlog = scene.node(0).change_streams.backlog
