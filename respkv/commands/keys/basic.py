@@ -2,14 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from respkv.commands.shared.expiry import (
-    MILLISECONDS,
-    SECONDS,
-    UNIX_MILLISECONDS,
-    UNIX_SECONDS,
-    Unit,
+    COMMAND_UNITS,
     are_met,
     check_conditions,
     moment,
@@ -83,18 +77,6 @@ def type_(db: Keyspace, words: list[bytes]) -> bytes:
 # --- expiry
 
 
-_UNITS: Final[dict[bytes, Unit]] = {
-    b"EXPIRE": SECONDS,
-    b"PEXPIRE": MILLISECONDS,
-    b"EXPIREAT": UNIX_SECONDS,
-    b"PEXPIREAT": UNIX_MILLISECONDS,
-    b"TTL": SECONDS,
-    b"PTTL": MILLISECONDS,
-    b"EXPIRETIME": UNIX_SECONDS,
-    b"PEXPIRETIME": UNIX_MILLISECONDS,
-}
-
-
 @write_command(
     f"PEXPIREAT key unix-time-milliseconds:unix-time {_CONDITION}",
     flags="write fast",
@@ -126,7 +108,9 @@ def expire(db: Keyspace, words: list[bytes]) -> bytes:
     """Gives a key a deadline, from now or as a Unix time (AT), in seconds or in milliseconds (P)."""
     key = words[1]
     conditions = check_conditions(words[3:]) if len(words) > 3 else None
-    when = moment(words[2], _UNITS.get(words[0]) or _UNITS[words[0].upper()], command=words[0], now_ms=db.now_ms)
+    when = moment(
+        words[2], COMMAND_UNITS.get(words[0]) or COMMAND_UNITS[words[0].upper()], command=words[0], now_ms=db.now_ms
+    )
     if conditions and not are_met(conditions, when=when, current=db.expire_at_ms(key)):
         return ZERO
     exists = db.set_expiry(key, when) if when > db.now_ms else db.delete(key)
@@ -153,7 +137,7 @@ def ttl(db: Keyspace, words: list[bytes]) -> bytes:
     when = db.expire_at_ms(words[1])
     if when is None:
         return integer(NO_EXPIRY)
-    unit = _UNITS[words[0].upper()]
+    unit = COMMAND_UNITS[words[0].upper()]
     start = db.now_ms if unit.is_relative else 0
     # A record has room for later times than a reply.
     return integer((min(when, INTEGER_MAX) - start + unit.length_ms // 2) // unit.length_ms)

@@ -10,11 +10,8 @@ from typing import Final
 
 from respkv.commands.shared.elements import bound_for, elements_of, remove
 from respkv.commands.shared.expiry import (
-    MILLISECONDS,
-    SECONDS,
+    COMMAND_UNITS,
     UNITS,
-    UNIX_MILLISECONDS,
-    UNIX_SECONDS,
     Unit,
     are_met,
 )
@@ -42,17 +39,6 @@ COUNT_MAX: Final = 2**31 - 1
 
 CONDITION: Final = "[NX | XX | GT | LT]"
 OWN_EVENTS: Final = KeyEvents(NO_EVENT, omits_del=True)
-_UNITS: Final[dict[bytes, Unit]] = {
-    b"EXPIRE": SECONDS,
-    b"PEXPIRE": MILLISECONDS,
-    b"EXPIREAT": UNIX_SECONDS,
-    b"PEXPIREAT": UNIX_MILLISECONDS,
-    b"TTL": SECONDS,
-    b"PTTL": MILLISECONDS,
-    b"EXPIRETIME": UNIX_SECONDS,
-    b"PEXPIRETIME": UNIX_MILLISECONDS,
-}
-"""By the name of a command, without its first letter."""
 
 
 class Family:
@@ -244,7 +230,7 @@ def persist(db: Keyspace, key: bytes, family: Family, elements: Part, *, names: 
 def run_expire(db: Keyspace, words: list[bytes], family: Family) -> bytes:
     """Run HEXPIRE, SEXPIRE or one of their variants."""
     elements = elements_of(db, words[1], family.kind)
-    at_ms = _parse_time(words[2], _UNITS[words[0][1:].upper()], command=words[0], now_ms=db.now_ms)
+    at_ms = _parse_time(words[2], COMMAND_UNITS[words[0][1:].upper()], command=words[0], now_ms=db.now_ms)
     names, conditions = _parse_conditions(words, family)
     check_named(db, words[1], family.kind.code, len(names))
     is_past = at_ms <= db.now_ms
@@ -277,7 +263,7 @@ def run_persist(db: Keyspace, words: list[bytes], family: Family) -> bytes:
 
 def run_ttl(db: Keyspace, words: list[bytes], family: Family) -> bytes:
     """Run HTTL, STTL or one of their variants."""
-    elements, unit = elements_of(db, words[1], family.kind), _UNITS[words[0][1:].upper()]
+    elements, unit = elements_of(db, words[1], family.kind), COMMAND_UNITS[words[0][1:].upper()]
     start_ms = db.now_ms if unit.is_relative else 0
     numbers: list[int] = []
     for name in parse_names(words, family):

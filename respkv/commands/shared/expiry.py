@@ -45,6 +45,17 @@ GETEX_OPTIONS: Final[Parsers] = {**dict.fromkeys(UNITS, bytes), b"PERSIST": None
 _EXCLUSIVE: Final = frozenset((*UNITS, b"KEEPTTL", b"PERSIST"))
 _USUAL_MAX: Final = 10**15
 _CONDITIONS: Final[Parsers] = dict.fromkeys((b"NX", b"XX", b"GT", b"LT"))
+COMMAND_UNITS: Final[dict[bytes, Unit]] = {
+    b"EXPIRE": SECONDS,
+    b"PEXPIRE": MILLISECONDS,
+    b"EXPIREAT": UNIX_SECONDS,
+    b"PEXPIREAT": UNIX_MILLISECONDS,
+    b"TTL": SECONDS,
+    b"PTTL": MILLISECONDS,
+    b"EXPIRETIME": UNIX_SECONDS,
+    b"PEXPIRETIME": UNIX_MILLISECONDS,
+}
+"""By the name of a command. Those for fields and members have a further letter in front."""
 
 
 def moment(text: bytes, unit: Unit, *, command: bytes, now_ms: int) -> int:
