@@ -403,6 +403,12 @@ class CommandJob(Job):
             # Other commands read the key themselves.
             self.seen = client.contexts.get(keys[0], now=now)
 
+    def has_client_left(self) -> bool:
+        return self._client is not None and self._client.has_left
+
+    def is_stale(self) -> bool:
+        return self._client is not None and self._client.is_stale
+
     def connection_id(self) -> int:
         return 0 if self._client is None else self._client.id
 

@@ -73,6 +73,12 @@ class _Attempt(Job):
     def finish(self) -> None:
         self._retries.on_reply(self)
 
+    def has_client_left(self) -> bool:
+        return self.job.has_client_left()
+
+    def is_stale(self) -> bool:
+        return self.job.is_stale()
+
     def deliver(self, reply: bytes) -> None:
         job = self.job
         job.reply, job.last, job.has_replaced = reply, self.last, self.has_replaced

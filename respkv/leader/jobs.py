@@ -84,6 +84,7 @@ class Job:
         "reply",
         "resp",
         "restarts_left",
+        "retried_since",
         "room_bytes",
         "run",
         "script",
@@ -124,6 +125,8 @@ class Job:
         out."""
         self.held_since = 0.0
         """When the job began to wait for a leader that is suspected to be down."""
+        self.retried_since = 0.0
+        """In a linearizable database: when the job first failed, or was held because another one had failed."""
         self.hops_count = 0
         """How many nodes have forwarded the job."""
         self.sender: Sender | None = None
@@ -214,6 +217,14 @@ class Job:
         """Return whether its series is closed, so that the command must not run (see `consensus.ledgers`)."""
         return self.numbered is not None and self.numbered.is_closed()
 
+    def has_client_left(self) -> bool:
+        """Return whether it comes from a client of this node that has closed its connection."""
+        return False
+
+    def is_stale(self) -> bool:
+        """Return whether it must not begin, because its client may have written newer values through another node."""
+        return False
+
     def connection_id(self) -> int:
         """Return the id of the connection to this node that has sent the command, or 0."""
         return 0
@@ -245,6 +256,9 @@ class _Call(Job):
 
     def is_wanted(self) -> bool:
         return self._whole.is_wanted()
+
+    def is_stale(self) -> bool:
+        return self._whole.is_stale()
 
     def source(self) -> NodeId:
         return self._whole.source()

@@ -129,6 +129,12 @@ class _Together(CommandJob):
         self.jobs = jobs
         self.sent_at, self.follows = now, jobs[0].follows
 
+    def has_client_left(self) -> bool:
+        return self.jobs[0].has_client_left()
+
+    def is_stale(self) -> bool:
+        return self.jobs[0].is_stale()
+
     def connection_id(self) -> int:
         return self.jobs[0].connection_id()
 
