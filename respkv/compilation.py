@@ -70,7 +70,7 @@ _HOT_BY_PACKAGE: Final = {
     "keyspace": "host strings expiring copying keyspace key_changes undo events limits resets endings room usage "
     "sample rules losses actor field_values document_texts",
     "search.cluster": "documents slices local_index indexes coverage server queries",
-    "linearizable": "kept_replies leadership majority_read",
+    "linearizable": "kept_replies waiting_nodes leadership majority_read",
     "leader": "host reservations script_cache jobs summaries batching runner executor notifications takeovers "
     "internal_names wait_list offers blocked waking",
     "engine": "spec modes client context retries forwarding catching_up table uses effects monitor pause",
@@ -84,7 +84,7 @@ _HOT_BY_PACKAGE: Final = {
     "commands.streams": "basic reads changes",
     "commands.strings": "counters basic",
     "node.clients": "scopes script_pipelines schedule offered redirects command_stats shortcuts session transaction "
-    "dispatch transaction_pipelines admission client_writes",
+    "dispatch transaction_pipelines admission gaps client_writes",
     "node.membership": "topology clock_watch probation",
     "node.peers": "sifting late_calls lost_answers rpc_server frame_handlers",
     "node.upkeep": "expiry caches eviction backlog change_collector change_streams unloading persistence cron",

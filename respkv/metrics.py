@@ -231,6 +231,8 @@ class NodeStatistics:
     """Records dropped from memory, which are still on disk."""
     timeout_closes_total: int = 0
     """Connections that `close-on-timeout` has closed."""
+    stale_closes_total: int = 0
+    """Connections that were closed because this node had been paused or cut off."""
     output_limit_closes_total: int = 0
     late_calls_total: int = 0
     """Commands from other nodes that were refused because they arrived after their timeout."""

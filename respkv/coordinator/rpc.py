@@ -17,7 +17,7 @@ from respkv.coordinator.request_stats import RequestStats
 from respkv.errors import Outcome, OverloadedError, PeerProtocolError, QuorumTimeoutError, RpcFailedError
 from respkv.ids import NodeId
 from respkv.transport import codec, frames
-from respkv.transport.rpc_methods import SHORT_45
+from respkv.transport.rpc_methods import NOTHING, SHORT_45, RpcMethod, packed
 from respkv.transport.steps import Rpc, RpcRequest
 from respkv.transport.turn import Turn
 
@@ -30,6 +30,8 @@ TIMED_OUT: Final = LEADER_TIMED_OUT.reply()
 TOO_LATE: Final = QuorumTimeoutError(
     "the command was on its way for too long", outcome=Outcome.PRIMARY_DID_NOTHING
 ).reply()
+WAITS: Final = RpcMethod("waits", argument=NOTHING, answer=packed(list[int]))
+"""The answer has the sequences of the RPCs to the caller for which a node still waits."""
 HURRY_TIMEOUTS: Final = 0.2
 """In units of `request-timeout`. An unfit node that still answers passes its commands on within a few round trips."""
 _TOO_LONG = OverloadedError(
@@ -45,7 +47,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 class PendingRpc:
     """An RPC to one node. It is no dataclass, because each turn makes one for each leader."""
 
-    __slots__ = ("decode", "due", "left", "node", "on_answer", "sent_at")
+    __slots__ = ("decode", "due", "is_stale", "left", "node", "on_answer", "sent_at")
 
     def __init__(
         self, node: NodeId, on_answer: OnAnswer, decode: Callable[[bytes], Any], *, sent_at: float, timeout_s: float
@@ -58,6 +60,8 @@ class PendingRpc:
         self.due = sent_at + timeout_s
         self.left = 0
         """For commands: how many replies are still to come. `on_answer` gets lists of them until there are none."""
+        self.is_stale: Callable[[], bool] | None = None
+        """For commands: returns whether they should not run any more, because their clients have given up."""
 
 
 class RpcClient:
@@ -163,11 +167,11 @@ class RpcClient:
             pending.on_answer(pending.node, None)
 
     def awaited(self, peer: NodeId) -> list[int]:
-        """Return the sequences of the RPCs whose answers by a peer would still be in time."""
+        """Return the sequences of the RPCs whose answers by a peer would still be in time, and are still wanted."""
         return [
             sequence
             for sequence, pending in self._pending.items()
-            if pending.node == peer and self._turn.now < pending.due
+            if pending.node == peer and self._turn.now < pending.due and not (pending.is_stale and pending.is_stale())
         ]
 
     def awaits_replies(self) -> bool:

@@ -10,6 +10,7 @@ Rule 2: The leader may have carried out a command whose reply is lost, so only `
 not sent while the leader is suspected to be down: soon the leader is heard again, or another node leads.
 Rule 3: A node that does not lead the key, as it sees the cluster, passes a command on once.
 Rule 4: A node that starts does not wait for other regions. So commands of linearizable databases wait for them here.
+Rule 5: No command or step of a stale client starts (see `node.clients.gaps`), except one that ends a reservation.
 """
 
 from __future__ import annotations
@@ -98,6 +99,8 @@ class Forwarding:
     def start(self, job: Job) -> None:
         """Run a command on the leader of its keys, which are in one partition. Raises ClientError before any effect."""
         coordinator = self._coordinator
+        if job.is_stale() and job.words[0] != RELEASE:
+            raise ClientError("the client has left", outcome=Outcome.NOTHING_DONE)
         if self._held:
             # Commands that wait for their leader come first.
             self.tick()
@@ -178,12 +181,20 @@ class Forwarding:
         for job in jobs:
             job.hops_count += 1
             job.held_since = job.held_since or job.write_by - timeout_s
-            if now >= job.write_by:
+            if now >= job.write_by or self._is_given_up(job):
                 job.fail(QuorumTimeoutError("the key's leader took too long", outcome=Outcome.LEADER_DID_NOTHING))
             elif job.hops_count >= HOPS_MAX:
                 job.fail(NoQuorumError("the leader of the key has changed too often", outcome=Outcome.NOTHING_DONE))
             else:
                 self.run(job)
+
+    def _is_given_up(self, job: Job) -> bool:
+        """Return whether a peer has sent a command before a gap in which this node lost its keys.
+
+        The peer has stopped waiting at that verdict, so its client may have written the keys again.
+        """
+        is_unfit = self._coordinator.me in self._coordinator.table.unfit
+        return is_unfit and isinstance(job, _PassedJob) and job.request.came_at < self._turn.woke_at
 
     def seal(self) -> bool:
         """Send the commands of this turn. Returns whether there were any."""
@@ -241,7 +252,7 @@ class Forwarding:
         waiting: list[Job | None] = [*jobs]
         on_answer = partial(self._answered, waiting)
         call = PendingRpc(leader, on_answer, COMMANDS.decode_answer, sent_at=now + wait_s, timeout_s=timeout_s)
-        call.left = len(jobs)
+        call.left, call.is_stale = len(jobs), partial(_are_stale, jobs)
         self._operations.rpc.send(call, COMMANDS.name, body)
 
     def _followers(self, leader: NodeId, jobs: list[Job]) -> list[int]:
@@ -346,6 +357,7 @@ class Forwarding:
             if words[0] == WAIT:
                 if not place:
                     open_places.update(range(len(commands)))
+                    self._executor.waits.note_heard(request.source, request.came_at)
                 job.open_places = open_places
             if forwarded_version is not None:
                 job.sender, job.sender_version = sender, forwarded_version
@@ -509,6 +521,12 @@ class _DeputyJob(Job):
     def finish(self) -> None:
         self._job.reply, self._job.has_replaced = self.reply, self.has_replaced
         self.ended.set(None)
+
+
+def _are_stale(jobs: list[Job]) -> bool:
+    """Return whether a leader should drop an RPC that has arrived late. The waits of other clients are sent again."""
+    stale_count = len([job for job in jobs if job.is_stale()])
+    return stale_count == len(jobs) or (stale_count > 0 and jobs[0].words[0] == WAIT)
 
 
 def _tickets_of(jobs: list[Job]) -> Tickets:

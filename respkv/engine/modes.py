@@ -21,6 +21,7 @@ class PortMode:
     """How a node behaves on one port. `PortModes.follow_settings` sets the parts that depend on the configuration."""
 
     __slots__ = (
+        "closes_after_failure",
         "closes_on_timeout",
         "divides_keys",
         "divides_subscribers",
@@ -51,6 +52,8 @@ class PortMode:
         """Whether it replies MOVED and CLUSTERDOWN."""
         self.closes_on_timeout = False
         """Whether it closes the connection instead of replying TIMEOUT or NOQUORUM."""
+        self.closes_after_failure = False
+        """Whether it closes the connection after such a reply."""
         self.divides_keys = False
         """Whether commands on all keys of the spread database cover only the slots of this node."""
         self.divides_subscribers = False
@@ -92,6 +95,11 @@ class PortModes:
     def at(self, local_address: str) -> PortMode:
         """Return the mode of a client that has connected to this address."""
         return self._by_number.get(local_address.rpartition(":")[2], self.usual)
+
+    def follow_peers(self, *, is_alone: bool) -> None:
+        """Note whether all peers are lost. Sentinel clients ask for another master only when they reconnect."""
+        if STANDALONE in self.further:
+            self.further[STANDALONE].closes_after_failure = is_alone
 
     def follow_settings(self, *, is_distributed: bool) -> None:
         """Update the modes from the settings. Without a spread database there are no slots, and so no shards."""

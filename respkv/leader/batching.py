@@ -7,6 +7,7 @@ and one replicated write.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from itertools import takewhile
 
@@ -78,8 +79,10 @@ class CommandBatch:
         "_layout",
         "_publish",
         "_writes_left",
+        "asked_at",
         "equal_keys",
         "events",
+        "is_repeated",
         "jobs",
         "keys",
         "partitions",
@@ -109,6 +112,10 @@ class CommandBatch:
         self._fenced = fenced
         self._publish = publish
         self._writes_left = 1
+        self.asked_at = math.inf
+        """When its version check was sent."""
+        self.is_repeated = False
+        """Whether that check repeats one that has crossed a gap."""
         self.syncs_count = 0
         """How often the batch has waited because a large collection differed between replicas."""
         self.events: list[Event | Message] = NO_ITEMS

@@ -25,10 +25,12 @@ Rule 8: A held command fails at its deadline, however long the reservation lasts
 Rule 9: After a write, the readers of a line (see `wait_list`) run only until one finds nothing. So a stream read must
 return nothing only if the stream has nothing for its whole line, whatever its COUNT is.
 Rule 10: The waits of an unresponsive node end with ELSEWHERE, because it may return with its links intact. Its offers
-end too: a late take is an ordinary pop. Its other reservations stay, because a late LMOVE would still add its element
-to the destination.
+end too: a late take is an ordinary pop. So do the reservations of its long scripts, which start again if their keys
+have changed. Its other reservations stay, because a late LMOVE would still add its element to the destination.
 Rule 11: A command that follows others in its pipeline (`Job.follows`) is held while a command from the same node is
 held in its scope. Otherwise it could overtake that one.
+Rule 12: In a linearizable database, nothing is taken for a node that was not heard lately (see
+`linearizable.waiting_nodes`). If a batch reaches such a wait unexpectedly, the wait runs with the next batch.
 """
 
 from __future__ import annotations
@@ -61,7 +63,7 @@ from respkv.leader.internal_names import (
     WAIT,
     offers_others,
 )
-from respkv.leader.jobs import Job
+from respkv.leader.jobs import NO_ITEMS, Job
 from respkv.leader.offers import Offers
 from respkv.leader.reservations import Reservations
 from respkv.leader.wait_list import Waiter, WaitList
@@ -142,6 +144,10 @@ class BlockedCommands:
         self._offered: set[bytes] = set()
         """The tokens of the reservations that are offers."""
         self._unresponsive: frozenset[NodeId] = frozenset()
+        self._heard_at: dict[NodeId, float] = {}
+        """When each node last sent a wait, or answered a check."""
+        self._fresh_since = -math.inf
+        """For the linearizable batch that runs: since when a node must have been heard (rule 12)."""
         self._is_released = False
         """Whether a reservation has ended, so that the held commands can continue."""
 
@@ -396,8 +402,8 @@ class BlockedCommands:
             if kind == waiting.wait.kind and self._serve(waiting, key):
                 served.append(waiting.job)
                 changed += [other for other in waiting.job.keys if other != key and self._waits.has(other)]
-            elif is_reserved:
-                # All elements are being moved.
+            elif is_reserved or self._is_kept(key):
+                # All elements are being moved, or this wait runs again with the next batch.
                 break
         return changed
 
@@ -469,6 +475,48 @@ class BlockedCommands:
                 lambda _, token: token in self._offered and token.startswith(prefixes), until=self._turn.now
             )
 
+    def note_heard(self, node: NodeId, when: float) -> None:
+        self._heard_at[node] = max(when, self._heard_at.get(node, when))
+
+    def require_heard(self, *, since: float) -> None:
+        """Call this before a batch of a linearizable database runs."""
+        self._fresh_since = since
+
+    def unheard_nodes(self, jobs: list[Job], *, since: float) -> list[NodeId]:
+        """Return the nodes that were not heard since some time, and whose waits these commands may serve."""
+        if not any(when < since for when in self._heard_at.values()):
+            return NO_ITEMS
+        keyspace = self._keyspace
+        filled: set[bytes] = set()
+        new: list[Job] = []
+        for job in jobs:
+            if job.words[0] == WAIT:
+                new.append(job)
+                if not keyspace.has_loaded(job.keys) or any(map(keyspace.kind, job.keys)):
+                    filled.update(job.keys)
+            elif job.is_write and job.words[0].upper() not in self._taking:
+                filled.update(job.keys)
+        if not (filled and (new or self._reservations.is_followed)):
+            return NO_ITEMS
+        waits = [each for each in self._waits.all_on(list(filled)) if not each.is_away]
+        waits += [Waiter(job, decode_wait(job.words[1])) for job in new if not filled.isdisjoint(job.keys)]
+        return sorted({each.job.source() for each in waits if self._needs_check(each, since=since)})
+
+    def _needs_check(self, waiting: Waiter, *, since: float) -> bool:
+        """Return whether a wait would take something for good, for a node that was not heard since some time."""
+        job, takes = waiting.job, waiting.wait.kind != STREAM or waiting.group is not None
+        return takes and is_linearizable(job.keys[0]) and self._heard_at.get(job.source(), math.inf) < since
+
+    def send_back_linearizable(self, nodes: set[NodeId]) -> None:
+        """End the waits that these nodes have in linearizable databases."""
+        listed = [each for each in self._waits if not each.is_away and each.job.source() in nodes]
+        self._send_back([each for each in listed if is_linearizable(each.job.keys[0])])
+
+    def _send_back(self, waits: list[Waiter]) -> None:
+        for waiting in waits:
+            for job in self._end(waiting, ELSEWHERE):
+                job.finish()
+
     def _can_deliver(self, job: Job) -> bool:
         """Return whether the reply to a wait is likely to reach its node."""
         return job.is_wanted() and job.source() not in self._unresponsive and not job.is_abandoned()
@@ -500,8 +548,8 @@ class BlockedCommands:
         if not self._can_deliver(job):
             self._end(waiting, ELSEWHERE)
             return True
-        if not self._keyspace.has_loaded(job.keys):
-            # BLMOVE writes another list, too.
+        # BLMOVE writes another list, too.
+        if not self._keyspace.has_loaded(job.keys) or self._needs_check(waiting, since=self._fresh_since):
             self._run_again([waiting])
             return False
         words, reserved = job.words, self._reservations.reserved
@@ -545,12 +593,19 @@ class BlockedCommands:
 
     def next_due(self) -> float:
         """Return when `expire` has to be called again."""
+        if self._unresponsive and self._orphaned_scripts():
+            return self._turn.now
         ends = [self._reservations.next_end(), self._offers.next_due(), *map(self._claim_by, self._unclaimed.values())]
         return min([self._look_at, self._held_due, *ends, *self._collecting.values(), self._waits.next_due()])
 
     def _claim_by(self, job: Job) -> float:
         """Return when the reservation of a long script ends unless it is claimed (rule 7)."""
         return self._turn.now if _has_failed(job) else job.write_by + CLAIM_S
+
+    def _orphaned_scripts(self) -> dict[bytes, NodeId]:
+        """Return the tokens of the long scripts whose nodes are unresponsive, each with its node (rule 10)."""
+        nodes = {token: job.source() for token, job in self._unclaimed.items()} | self._script_nodes
+        return {token: node for token, node in nodes.items() if node in self._unresponsive}
 
     def expire(self) -> None:
         assert (
@@ -564,6 +619,9 @@ class BlockedCommands:
         for script in lost.values():
             if not _has_failed(script):
                 self._fail_held([job for job in self._held if job.source() == script.source()])
+        for token, node in self._orphaned_scripts().items():
+            self._fail_held([job for job in self._held if job.source() == node])
+            freed.update(self._release_token(token))
         if self._held_due <= now:
             self._fail_held([job for job in self._held if job.write_by <= now])
             # There can be 100,000, each with another deadline.
@@ -642,8 +700,7 @@ class BlockedCommands:
         resumed: list[Job] = []
         for each in sorted(waiting):
             if not self._can_deliver(each.job):
-                for job in self._end(each, ELSEWHERE):
-                    job.finish()
+                self._send_back([each])
                 continue
             milliseconds = max(math.ceil((each.due - self._turn.now) * 1000), 0)
             self._let_go(each, comes_back=True)
@@ -661,9 +718,7 @@ class BlockedCommands:
 
         Also end the waits whose link has broken, because the link may be open again by the time they would be served.
         """
-        for waiting in [each for each in self._waits if not (leads(each.job.keys[0]) and self._can_deliver(each.job))]:
-            for job in self._end(waiting, ELSEWHERE):
-                job.finish()
+        self._send_back([each for each in self._waits if not (leads(each.job.keys[0]) and self._can_deliver(each.job))])
         # Run the held commands again, so that waits among them move, too. The release that they wait for goes to the
         # new leader.
         self._is_released = self._is_released or bool(self._held)

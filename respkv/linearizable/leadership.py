@@ -2,6 +2,7 @@
 
     take over   get a ballot unless this node has one, or finish a late round (see `consensus.proposer`)
     ask         read the keys that were not used under this ballot from a majority (see also `lagging`)
+    check       ask the nodes of blocked clients whether they still run (see `waiting_nodes`)
     rehearse    run the commands, collect their changes as one write, and undo them in the same turn
     decide      have a majority store that write, and merge it. Without a write, have the ballot confirmed
     reply
@@ -48,6 +49,7 @@ from respkv.linearizable import kept_replies
 from respkv.linearizable.abstention import WRONG_CLOCK, Abstention
 from respkv.linearizable.lagging import Lagging
 from respkv.linearizable.majority_read import ask_majority
+from respkv.linearizable.waiting_nodes import FRESH_S, check_nodes
 from respkv.repair.anti_entropy.collection_sync import CollectionSyncs
 from respkv.resp.writer import INTERNAL_ERROR, OK
 from respkv.transport.backoff import Backoff
@@ -128,6 +130,10 @@ class _Leadership:
         """The proposer's unfinished work, and its open request. If set between batches, a round was late (rule 7)."""
         self._is_busy = False
         self._idle_since = local.turn.now
+        self._last_batch_s = 0.0
+        """How long the last batch took to be decided. Commands that arrived meanwhile have waited as long."""
+        self._fresh_since = 0.0
+        """The present batch pops only for nodes that were heard since then."""
         self._resigning: list[RpcRequest] = []
         self._follower: NodeId = ""
         self._outvoted_since = math.inf
@@ -242,8 +248,13 @@ class _Leadership:
                 yield from self._get_ready()
                 self._refill(batch)
             yield from self._ask(batch)
+            waits, self._fresh_since = self._executor.waits, self._turn.now - self._last_batch_s - FRESH_S
+            if unheard := waits.unheard_nodes(batch.jobs, since=self._fresh_since):
+                yield from check_nodes(unheard, batch, waits=waits, coordinator=self._coordinator)
             if self.proposer.ballot:
+                began = self._turn.now
                 yield from self._decide(batch)
+                self._last_batch_s = self._turn.now - began
         except NoMajorityError as failure:
             follower, is_late = failure.follower, failure.is_late
         else:
@@ -437,6 +448,7 @@ class _Leadership:
             return None
         self._end_late(batch, self._turn.now)
         kept_replies.admit(batch, self.proposer.ledgers, self._turn.now)
+        self._executor.waits.require_heard(since=self._fresh_since)
         return self._executor.rehearse(batch, known=self.proposer.known)
 
     @staticmethod

@@ -33,6 +33,8 @@ class ClientOpened:
     local_address: str
     names: tuple[bytes, ...] = ()
     """The users that its certificate names."""
+    handshake_s: float = 0.0
+    """How long ago its TLS handshake began."""
 
 
 @dataclass(slots=True)
@@ -48,6 +50,16 @@ class ClientHeld:
 
     client_id: int
     is_held: bool
+
+
+@dataclass(slots=True)
+class ClientHungUp:
+    """A client has closed its end of the connection. Some of its input may not have reached the node yet."""
+
+    client_id: int
+    sent_ago_s: float
+    closed_ago_s: float
+    """How long ago its last command and its hang-up reached this machine."""
 
 
 @dataclass(slots=True)
@@ -195,6 +207,7 @@ Notice = (
     ClientOpened
     | InternalOpened
     | ClientHeld
+    | ClientHungUp
     | ClientEnded
     | ClientLost
     | ClientClosed

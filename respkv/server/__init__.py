@@ -12,6 +12,7 @@
 `heartbeats`    tells peers that the node is alive while long work holds up its turns.
 `sockets`       watches all sockets, from one epoll object.
 `clients`       has the connections of clients, with their limits.
+`hang_ups`      asks the kernel when a client has closed its connection.
 `unix_socket`   listens on the Unix socket, and removes its file.
 `peers`         has the connections between nodes; `links` dials them, and `names` looks up their hosts.
 `link_guard`    applies a changed secret, `tls-cluster` or certificate to the open links.

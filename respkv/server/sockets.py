@@ -52,7 +52,10 @@ class ListenerChannel(Channel):
         self._accept = accept
 
     def ready(self, mask: int) -> None:
-        for _ in range(ACCEPTS_PER_TURN_MAX):
+        self.accept(ACCEPTS_PER_TURN_MAX)
+
+    def accept(self, count_max: int) -> None:
+        for _ in range(count_max):
             try:
                 accepted, address = self.socket.accept()
             except BlockingIOError:
@@ -212,6 +215,11 @@ class Sockets:
         channel = ListenerChannel(self, listener, accept)
         self._listeners.append(channel)
         self.add(channel)
+
+    def accept_all(self) -> None:
+        """Accept all connections that the kernel has opened for this process."""
+        for channel in self._listeners:
+            channel.accept(self.settings.tcp_backlog + 1)
 
     def resume_listeners(self) -> None:
         for channel in self._listeners:

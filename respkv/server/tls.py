@@ -241,6 +241,9 @@ class TlsSocket(socket.socket):
         """Encrypted bytes that the kernel has not accepted yet."""
         self._unsent_size = 0
         """How many of the bytes that the caller has to send again are in `_unsent` already."""
+        self.created_at = time.monotonic()
+        self.has_close_notify = False
+        """Whether the other side has announced the end of the connection."""
 
     def shake_hands(self) -> bool:
         """Continue the handshake with what has arrived, and return whether it is complete.
@@ -289,7 +292,7 @@ class TlsSocket(socket.socket):
             while incoming.pending:
                 content = tls.read(RECORD_BYTES)
                 if not content:
-                    has_ended = True
+                    has_ended = self.has_close_notify = True
                     break
                 received.append(content)
         if self._outgoing.pending > UNSENT_ANSWERS_BYTES_MAX:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable
 from typing import Final
@@ -13,6 +14,11 @@ from respkv.transport.frames import message_header, pack_message
 from respkv.transport.saved_file import SavedFile
 
 SEQUENCE_MODULUS: Final = 1 << 32
+GAP_S: Final = 0.4
+"""A *gap* is this long without a turn, or without a frame from a peer. It is just too short for a failover.
+
+Whatever has crossed a gap is stale, unless its sender is known to be still waiting. `node.clients.gaps` applies that to
+clients, `node.peers.late_calls` to the commands of peers, and `leader.executor` to version checks."""
 
 
 class Turn:
@@ -40,11 +46,14 @@ class Turn:
         "sync_each_turn",
         "urgent",
         "wall_ms",
+        "woke_at",
     )
 
     def __init__(self) -> None:
         """Create the state before the first turn."""
         self.now = 0.0
+        self.woke_at = -math.inf
+        """When the last gap between two turns ended."""
         self.late_s = 0.0
         """How long arrived data may have waited for this turn."""
         self.is_background = False

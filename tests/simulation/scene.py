@@ -67,7 +67,7 @@ class Scene:
     def ask(self, index: int, *lines: str) -> list[object]:
         """Send commands to a node in one packet, and wait for the replies."""
         reader = self._readers.get((index, self.process(index).incarnation))
-        if reader is None:
+        if reader is None or not reader.is_open:
             reader = self._readers[index, self.process(index).incarnation] = Reader(self.world, self.process(index))
         return reader.ask(*[line.encode().split() for line in lines])
 

@@ -234,12 +234,20 @@ def _flush_keys(request: Request, databases: Sequence[int]) -> Steps:
             pieces = yield from walk.next_pieces(pending, limit=FLUSHED_PER_WRITE)
             found = [key for piece in pieces for key in piece.keys]
             if found:
+                _check_client(request)
                 yield Write([(key, request.tombstone()) for key in found])
         databases = yield from _empty_linearizable(request, databases[1:])
     if not databases:
         return OK
     yield from end_totals(request.context.coordinator, databases)
+    _check_client(request)
     return (yield from cluster.flush(databases))
+
+
+def _check_client(request: Request) -> None:
+    """Deletions get their stamps only now. For a stale client, they would remove what it has written since."""
+    if request.connection.is_stale:
+        raise ClientError("the client has left")
 
 
 def _empty_linearizable(request: Request, databases: Sequence[int]) -> Generator[Step, Any, Sequence[int]]:

@@ -39,7 +39,7 @@ from respkv.leader.offers import FROM_LEFT, FROM_RIGHT
 from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_2, ONE, null_array
-from respkv.transport.steps import Lead, Pause, Step, Steps
+from respkv.transport.steps import Lead, Pause, Result, Step, Steps
 from respkv.versions.records import LIST, SORTED_SET
 
 _ENDS: Final = {LIST: (b"LEFT", b"RIGHT"), SORTED_SET: (b"MIN", b"MAX")}
@@ -118,7 +118,11 @@ def pop_across(request: Request, command: Command) -> Steps:
     # In a linearizable database others may have seen that the element was taken, so it stays taken.
     is_taken = reply not in NOTHING and not reply.startswith(b"-")
     if is_taken and request.connection.has_left and not is_linearizable(keys[0]):
-        yield Lead([_giving_back(reply, prefix_of(keys[0]), kind=kind, is_last=is_last)])
+        # Not in the name of the client, whose commands are refused if it is stale.
+        given_back: Result[bytes] = Result()
+        push = _giving_back(reply, prefix_of(keys[0]), kind=kind, is_last=is_last)
+        request.context.operations.lead(push, request.quorum, given_back.set, 2)
+        yield given_back
         return null_array(request.resp)
     return reply
 

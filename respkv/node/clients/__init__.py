@@ -1,6 +1,7 @@
 """Serve clients. Pure.
 
 `admission`      accepts and closes them.
+`gaps`           closes those that may have moved to another node while this one was paused or cut off.
 `session`        runs the commands of one client and sends the replies in order.
 `scopes`         has the rules that keep the order of a pipeline.
 `shortcuts`      decides which commands may skip the general path.

@@ -64,7 +64,7 @@ class Transaction(Session):
                 # A SELECT may have ended since, or the consistency of the database has changed.
                 self.prefix = self.subject.prefix
                 self.update_fast_path()
-            is_skipped = (
+            is_skipped = self.subject.is_stale or (
                 self._left_bytes < 0
                 and (command := find_with_subcommand(words)) is not None
                 and "readonly" in command.flags

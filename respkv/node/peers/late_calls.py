@@ -13,21 +13,18 @@ Rule 4: RPCs can also grow old while they wait here, so none is carried out afte
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
 from respkv.coordinator.operations import Operations
-from respkv.coordinator.rpc import TOO_LATE
+from respkv.coordinator.rpc import TOO_LATE, WAITS
 from respkv.engine.forwarded import COMMANDS
 from respkv.ids import NodeId
 from respkv.metrics import NodeStatistics
-from respkv.transport.rpc_methods import NOTHING, RpcHandler, RpcMethod, packed
+from respkv.transport.rpc_methods import RpcHandler
 from respkv.transport.steps import RpcRequest, Steps
 
 ANSWER_S = 0.1
 """How long to wait for the answer to the first "waits", before the caller is asked again. Then twice as long each
 time. The round trip to a far caller is added."""
-WAITS: Final = RpcMethod("waits", argument=NOTHING, answer=packed(list[int]))
-"""The answer has the sequences of the RPCs to the caller for which a node still waits."""
 
 
 class _Doubt:

@@ -6,6 +6,7 @@ from collections import deque
 
 from respkv.cluster.state import SPREAD_CONFIG
 from respkv.coordinator.operations import Operations
+from respkv.coordinator.rpc import WAITS
 from respkv.engine.forwarded import COMMANDS
 from respkv.errors import ClientError, Outcome, OverloadedError, PeerProtocolError
 from respkv.leader.summaries import SUMMARIES
@@ -13,7 +14,7 @@ from respkv.metrics import NodeStatistics
 from respkv.node.clients.command_stats import CommandStats
 from respkv.node.clients.dispatch import DISK_OVERLOADED
 from respkv.node.membership.positions import POSITION
-from respkv.node.peers.late_calls import WAITS, LateCalls
+from respkv.node.peers.late_calls import LateCalls
 from respkv.node.peers.lost_answers import ANSWERED, LostAnswers
 from respkv.pubsub.subscriptions import SUBSCRIPTIONS
 from respkv.transport.rpc_methods import UNKNOWN_RPC, RpcHandler

@@ -1,0 +1,164 @@
+"""Closes the clients that may have given up on this node while it was paused or cut off. Pure.
+
+Such a client has moved to another node, and may have written the same keys there. The commands that it has left here
+are *stale*: they would undo those writes. A peer can be asked whether it still waits (`node.peers.late_calls`), but a
+client cannot. So the length of the *gap* decides.
+
+Rule 1: After `GAP_S` without a turn, a client is stale if it has waited and then hung up. One that hangs up at once
+never meant to wait, as in `printf ... | nc`, so its commands run.
+Rule 2: After a long time without a turn, or without a frame from any peer, every client that was silent too is stale.
+A proxy or a lost packet can hide a hang-up.
+Rule 3: Rule 2 needs peers that may have replaced this node. So it does not apply with fewer than three nodes, while a
+peer refuses connections, or to a long turn that sends heartbeats.
+Rule 4: A stale client is closed before the turn handles any arrival. None of its commands begins or is retried.
+Rule 5: A hung disk holds commands back without a gap. So while this node is unfit to lead, a client is also stale if it
+hangs up after a long wait.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import Final
+
+from respkv.cluster.detector import BUSY_MAX_S
+from respkv.config.settings import Settings
+from respkv.engine.retries import WAIT_TIMEOUTS
+from respkv.node import turns
+from respkv.node.clients.admission import Admission
+from respkv.node.clients.dispatch import Dispatcher
+from respkv.node.clients.session import Session
+from respkv.transport.turn import GAP_S
+
+WAITED_S: Final = 0.1
+"""A client that hangs up this long after its last byte has waited for a reply."""
+IDLE_MAX_S: Final = 0.3
+"""An idle node runs a turn this often, whatever `gossip-interval` is. Otherwise it would take its rest for a gap."""
+LONG_GAP_MIN_S: Final = 2.5
+"""A long gap is as long as a command may wait for a leader. A low `request-timeout` does not shorten it below this."""
+SILENT_ROUNDS_MIN: Final = 5
+"""The silence of the peers is a long gap only after this many rounds of gossip."""
+NODES_MIN: Final = 3
+
+
+class Gaps:
+    """Notices gaps, and closes the stale clients."""
+
+    def __init__(self, dispatcher: Dispatcher, admission: Admission) -> None:
+        self._context = dispatcher.context
+        self._turn = dispatcher.context.turn
+        self._client_writes = dispatcher.client_writes
+        self._admission = admission
+        self._long_pause_s = self._long_silence_s = LONG_GAP_MIN_S
+        self._heard_at = math.inf
+        """When a peer was last heard. Infinite from a long gap until the next frame, so each silence counts once."""
+        self._busy_at = -math.inf
+        """When a long turn last sent a heartbeat."""
+        self._long_gap_at = -math.inf
+        """When the last long gap was noticed."""
+
+    def apply_settings(self, settings: Settings) -> None:
+        self._long_pause_s = max(WAIT_TIMEOUTS * settings.request_timeout / 1000, LONG_GAP_MIN_S)
+        silence_s = max(self._long_pause_s, SILENT_ROUNDS_MIN * settings.gossip_interval / 1000)
+        if silence_s < self._long_silence_s:
+            self._heard_at = max(self._heard_at, self._turn.now)  # The silence so far was normal.
+        self._long_silence_s = silence_s
+
+    def note_peer(self) -> None:
+        """Note that a peer has sent a frame, or has refused a connection."""
+        self._heard_at = self._turn.now
+
+    def note_busy(self, now: float) -> None:
+        """Leave the time until a heartbeat out of a long gap (rule 3). This may interrupt a turn anywhere."""
+        worked_s = self._paused_s(now)
+        if worked_s < self._long_pause_s and now < self._turn.now + BUSY_MAX_S:
+            self._heard_at += worked_s
+            self._busy_at = now
+
+    def _paused_s(self, now: float) -> float:
+        return now - max(self._turn.now, self._busy_at)
+
+    def precede(self, now: float) -> bool:
+        """Return whether a turn at this time follows a gap.
+
+        Its arrivals must then include all connections that wait to be accepted, and each `ClientHungUp`.
+        """
+        return now - self._turn.now >= GAP_S or now - self._heard_at >= self._long_silence_s
+
+    def measure(self, now: float) -> float:
+        """Note a gap, before the next turn sets the time. Returns the time since the last turn."""
+        turn, members = self._turn, self._context.cluster.members
+        if now - turn.now >= GAP_S:
+            turn.woke_at = now
+        was_paused = turn.number > 0 and self._paused_s(now) >= self._long_pause_s
+        if was_paused or now - self._heard_at >= self._long_silence_s:
+            self._heard_at = math.inf
+            if len(members) >= NODES_MIN:
+                self._long_gap_at = now
+        return now - turn.now
+
+    def close_stale(
+        self, out: turns.Departures, arrivals: Sequence[turns.Arrival], *, gap_s: float
+    ) -> list[turns.Arrival]:
+        """Close the stale clients, and return the arrivals without the openings of those that are new."""
+        is_long, closed_before = self._long_gap_at == self._turn.now, len(out.closes)
+        hang_ups = {each.client_id: each for each in arrivals if isinstance(each, turns.ClientHungUp)}
+        gave_up = {client_id for client_id, each in hang_ups.items() if _has_waited(each, gap_s=gap_s)}
+        for session in list(self._admission.clients.values()):
+            if session.id in gave_up or (is_long and not self._outlasts_long_gap(session)):
+                session.is_stale = True
+            elif session.id in hang_ups:
+                self._admission.hung_up(session.id)
+        for client, _ in self._client_writes.running.values():
+            if is_long and client.id not in self._admission.clients:
+                client.is_stale = True  # It was closed before the gap, but its write could still be retried.
+        for session in [each for each in self._admission.clients.values() if each.is_stale]:
+            self._admission.close(out, session.id)
+        kept: list[turns.Arrival] = []
+        for arrival in arrivals:
+            if not isinstance(arrival, turns.ClientOpened):
+                kept.append(arrival)
+            elif is_long or arrival.client_id in gave_up:
+                out.closes.append(arrival.client_id)
+            else:
+                kept.append(arrival)
+                if arrival.client_id in hang_ups:
+                    kept.append(hang_ups[arrival.client_id])  # Before its commands, so that nothing is popped for it.
+        self._report(len(out.closes) - closed_before, is_long=is_long)
+        return kept
+
+    def close_if_given_up(self, out: turns.Departures, client_id: int) -> None:
+        """Close a client that has just hung up, if it has waited for long at a node that was replaced (rule 5)."""
+        session, context = self._admission.clients.get(client_id), self._context
+        if session is None or context.me not in context.coordinator.table.unfit:
+            return
+        waited_s = self._turn.now - max(session.last_active, self._turn.woke_at)
+        if (session.pending or session.backlog) and waited_s >= self._long_pause_s:
+            session.is_stale = True
+            context.statistics.stale_closes_total += 1
+            self._admission.close(out, client_id)
+
+    def is_from_before(self, opened: turns.ClientOpened) -> bool:
+        """Return whether the TLS handshake of a new client began before the last long gap ended."""
+        return self._turn.now - opened.handshake_s < self._long_gap_at
+
+    def _outlasts_long_gap(self, session: Session) -> bool:
+        """Return whether a client has kept sending commands, or belongs to this node's own SAVE or SHUTDOWN.
+
+        A subscriber does not count, because it misses the messages of other nodes.
+        """
+        is_active = self._turn.now - session.last_active < self._long_pause_s / 2 and not session.topics
+        return is_active or session.is_internal or session.id in self._admission.kept_open
+
+    def _report(self, count: int, *, is_long: bool) -> None:
+        if count:
+            self._context.statistics.stale_closes_total += count
+            cause = "they hung up while this node did not run"
+            if is_long:
+                cause = f"this node was paused or heard no peer for at least {self._long_pause_s:g} s"
+            self._turn.events.append(("notice", f"closed {count} client(s) and dropped their commands: {cause}"))
+
+
+def _has_waited(hang_up: turns.ClientHungUp, *, gap_s: float) -> bool:
+    """Only the part of the wait counts that lies within the gap."""
+    return min(hang_up.sent_ago_s, gap_s) - hang_up.closed_ago_s >= WAITED_S
