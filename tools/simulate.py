@@ -10,6 +10,7 @@ python tools/simulate.py --seeds 1:200 --mixed --paged    # seeds of any kind, w
 python tools/simulate.py --seeds 1:200 --operator         # seeds in which an operator changes files and nodes
 python tools/simulate.py --seeds 1:200 --gray             # seeds with one gray failure, and checks while it lasts
 python tools/simulate.py --seeds 1:3 --gray --nodes 24    # the same on a large cluster (see also large_cluster.py)
+python tools/simulate.py --seeds 1:200 --waking           # short seeds in which clients give up on a paused node
 python tools/simulate.py --seeds 1:200 --pipelines        # short seeds that check the order of pipelines
 python tools/simulate.py --coverage                       # check that all features, faults and their pairs happen
 python tools/simulate.py --planted                        # check that planted bugs are found
@@ -50,6 +51,7 @@ from respkv.simulation.region_scenario import draw_regions
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.seeds import RARE, draw
 from respkv.simulation.verdict import Verdict, play
+from respkv.simulation.waking_scenario import draw_waking
 from tools.seed_coverage import SEARCHES
 
 if "--planted" in sys.argv:
@@ -110,6 +112,8 @@ def play_seed(seed: int, options: argparse.Namespace, *, keep_trace: bool = Fals
         scenario = draw_regions(seed)
     elif options.gray:
         scenario = draw_gray(seed, nodes=options.nodes, fault=options.forced[-1] if options.forced else "")
+    elif options.waking:
+        scenario = draw_waking(seed, nodes=options.nodes)
     elif options.pipelines:
         scenario = draw_pipelines(seed, nodes=options.nodes)
     elif options.operator:
@@ -290,6 +294,7 @@ def build_parser() -> argparse.ArgumentParser:
     kinds.add_argument("--regions", action="store_true", help="play short seeds with two or three regions")
     kinds.add_argument("--mixed", action="store_true", help="play seeds that draw each feature independently")
     kinds.add_argument("--gray", action="store_true", help="play short seeds with one gray failure of one node")
+    kinds.add_argument("--waking", action="store_true", help="play short seeds in which a node is paused or cut off")
     kinds.add_argument("--pipelines", action="store_true", help="play short seeds that check the order of pipelines")
     kinds.add_argument("--operator", action="store_true", help="play an operator's right and wrong actions on files")
     parser.add_argument(
@@ -326,8 +331,8 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         parser.error("--nodes cannot be used with --regions or --mixed: the seed decides the size of each region")
     if options.operator and (options.nodes or options.forced or options.paged):
         parser.error("--nodes, --with and --paged cannot be used with --operator: these seeds have no load")
-    if options.pipelines and (options.forced or options.paged):
-        parser.error("--with and --paged cannot be used with --pipelines")
+    if (options.pipelines or options.waking) and (options.forced or options.paged):
+        parser.error("--with and --paged cannot be used with --pipelines or --waking")
     if options.forced and options.regions:
         parser.error("--with cannot be used with --regions")
     if options.gray and (options.paged or (options.nodes or 3) < 3):

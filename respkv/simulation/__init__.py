@@ -40,6 +40,8 @@ Gray failures:
 `gray_results`   the checks of their errors, counters and jobs
 `late_commands`  a fault that delays forwarded commands, or loses their replies
 `gray_run`       the course of such a seed, and its checks
+`waking_scenario`  what a seed means with `--waking`: a node is paused or cut off
+`waking`         its clients, which give up, close at once or keep sending, and their checks
 
 Mixed seeds:
 

@@ -196,6 +196,8 @@ class Scenario:
     restores: int = 0
     """How many moments of each load are restored from an archive afterwards."""
 
+    gap: str = ""
+    """How a node loses touch for `load_s` in a seed with `--waking`, which has its own load (see `waking`)."""
     gray: str = ""
     """The one fault of a seed with `--gray`, which has its own load (see `gray_run`)."""
     has_earlier_release: bool = False

@@ -29,6 +29,7 @@ from respkv.simulation.scenario import Scenario
 from respkv.simulation.sections_at_rest import check_sections
 from respkv.simulation.short_run import ShortRun
 from respkv.simulation.small_steps import drawn_sizes
+from respkv.simulation.waking import play_waking
 from respkv.simulation.workload import Workload
 from respkv.simulation.world import STEP_S, World
 
@@ -99,13 +100,16 @@ def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
 
 def _judge(scenario: Scenario, *, keep_trace: bool) -> Verdict:
     world = World(scenario, keep_trace=keep_trace)
-    load = None if scenario.linearizable is None or scenario.gray else LinearizableLoad(world, scenario.linearizable)
+    has_own_load = bool(scenario.gray or scenario.gap)
+    load = None if scenario.linearizable is None or has_own_load else LinearizableLoad(world, scenario.linearizable)
     backups, encounters = Backups(world), Encounters(world)
     try:
         if scenario.actions:
             found = list(OperatorRun(world).play())
         elif scenario.has_pipelines:
             found = list(play_pipelines(world))
+        elif scenario.gap:
+            found = list(play_waking(world))
         elif scenario.gray:
             found = list(GrayRun(world).play())
         elif scenario.regions or scenario.features:

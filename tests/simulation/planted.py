@@ -38,12 +38,13 @@ from tests.datatypes import test_unions_in_a_cluster as test_unions
 from tests.engine import test_long_scripts_in_a_cluster as test_long_scripts
 from tests.engine import test_retries as retried
 from tests.leader import test_handover
+from tests.linearizable import test_hung_followers as followers
 from tests.linearizable import test_linearizable_copies as decided
 from tests.linearizable import test_linearizable_leaders as leaders
 from tests.linearizable import test_shard_rules as shard_rules
 from tests.linearizable import test_shard_switches as shard_switches
 from tests.node import test_caches_with_faults as test_caches
-from tests.node import test_joining, test_rings, test_shortcuts, test_sweeps, test_unloaded_keys
+from tests.node import test_gaps, test_joining, test_rings, test_shortcuts, test_sweeps, test_unloaded_keys
 from tests.node import test_pipeline_order as pipelined
 from tests.node import test_table_survey as startup_scan
 from tests.regions import test_far_comparisons, test_far_reaping, test_old_hints, test_regions, test_relay
@@ -100,6 +101,7 @@ from tests.simulation.bugs import (
     surveys,
     two_leaders,
     types,
+    waking,
 )
 from tests.storage import test_sections_with_faults as paged
 
@@ -139,6 +141,7 @@ FILES = (
     surveys,
     two_leaders,
     types,
+    waking,
 )
 """Importing them fills `BUGS`."""
 REGION_FILES = (far_repair, relays, two_leaders)
@@ -156,13 +159,41 @@ SCENES: dict[str, Callable[[], None]] = {
     "absent newcomer counts": rare_rings.test_writes_stop_counting_on_a_newcomer_that_is_away,
     "absent node merged": test_absences.test_node_that_was_away_for_too_long_is_rebuilt_and_brings_nothing_back,
     "accepted ring ignored": test_rare_orders.test_a_ring_that_only_its_proposer_knows_is_the_next_one_on_all_nodes,
+    "active client is stale": test_gaps.test_a_node_that_is_cut_off_closes_its_silent_clients_once,
     "actor kept after a loss": test_rare_orders.test_a_fallback_does_not_replace_a_sibling_that_it_has_handed_on,
     "actor reused": test_rare_orders.test_a_leader_that_has_lost_its_last_write_does_not_remove_it_elsewhere,
+    "backlog outlasts a hung disk": test_gaps.test_a_client_that_gives_up_on_a_hung_disk_is_stale,
     "blind write hides an expiry": partial(
         test_shortcuts.test_a_blind_write_over_an_expired_key_ends_it_once, "SET k 2", "SET k 1 PX 20", ["expired"]
     ),
     "both of two vote": test_ring_changes.test_of_two_nodes_a_dead_one_leaves,
+    "busy queue is checked": followers.test_neither_a_busy_queue_nor_another_key_needs_a_check,
     "copied directory votes": rare_rings.test_the_votes_of_a_copied_directory_do_not_count,
+    "dead peers close all": partial(test_gaps.test_only_stale_commands_are_dropped, "dead-peers", 6.0, 3),
+    "endless turn is no gap": partial(
+        test_gaps.test_heartbeats_do_not_hide_a_gap_in_which_the_node_was_replaced, 63.0, 0.0
+    ),
+    "every hang-up is stale": partial(test_gaps.test_only_stale_commands_are_dropped, "pause", 1.5, 3),
+    "given-up command is passed on": partial(
+        test_gaps.test_a_woken_leader_drops_a_command_that_its_peer_has_given_up, True
+    ),
+    "hang-up is ignored": partial(test_gaps.test_only_stale_commands_are_dropped, "pause", 1.5, 3),
+    "hung script keeps its reservation": partial(
+        followers.test_a_long_script_at_a_hung_node_frees_the_database_at_the_verdict, True
+    ),
+    "lone node keeps Sentinel clients": test_gaps.test_a_lone_node_closes_standalone_clients_after_an_error,
+    "long turn closes all": partial(test_gaps.test_only_stale_commands_are_dropped, "long-turn", 6.0, 3),
+    "no gap is long": partial(test_gaps.test_only_stale_commands_are_dropped, "machine-pause", 3.0, 3),
+    "old handshake opens a client": test_gaps.test_a_tls_handshake_from_before_a_long_gap_opens_no_client,
+    "old version check counts": partial(test_gaps.test_a_woken_leader_drops_a_command_that_its_peer_has_given_up, True),
+    "old wait pops unchecked": partial(followers.test_no_job_is_popped_for_a_hung_node, "RPUSH k a b"),
+    "one of two nodes closes all": partial(test_gaps.test_only_stale_commands_are_dropped, "pause", 6.0, 2),
+    "peer is asked only after a second": partial(
+        test_gaps.test_a_woken_leader_drops_a_command_that_its_peer_has_given_up, False
+    ),
+    "rest is a gap": test_gaps.test_a_long_gossip_interval_is_no_gap_nor_is_its_end,
+    "silence of peers is no gap": partial(test_gaps.test_only_stale_commands_are_dropped, "dropped-packets", 6.0, 3),
+    "slow gossip closes all": test_gaps.test_a_long_gossip_interval_is_no_gap_nor_is_its_end,
     "snapshot passes for the original": test_snapshots.test_a_snapshot_loses_no_linearizable_write,
     "outdated records taken": partial(test_snapshots.test_a_snapshot_brings_no_deleted_key_back, {}, {}, [1, 2]),
     "returning node answers alone": test_snapshots.test_a_snapshot_answers_no_read_alone,
@@ -177,6 +208,17 @@ SCENES: dict[str, Callable[[], None]] = {
     "feed misses direct copies": direct.test_the_feed_hears_of_copies_and_deletions,
     "feed misses direct deletions": direct.test_the_feed_hears_of_copies_and_deletions,
     "empty node counts": test_rare_orders.test_a_node_that_has_lost_its_data_does_not_say_that_a_key_is_missing,
+    "stale command is retried": partial(
+        test_gaps.test_a_command_that_was_about_to_be_forwarded_does_not_run_after_a_long_gap, "LPOP k", False
+    ),
+    "stale flush goes on": partial(test_gaps.test_a_command_of_several_steps_ends_at_a_gap, ["FLUSHALL"]),
+    "stale transaction goes on": partial(
+        test_gaps.test_a_command_of_several_steps_ends_at_a_gap, test_gaps.TRANSACTION
+    ),
+    "stale wait is confirmed": partial(
+        test_gaps.test_a_command_that_was_about_to_be_forwarded_does_not_run_after_a_long_gap, "BLPOP k 0", False
+    ),
+    "unexpected wait pops unchecked": partial(followers.test_no_job_is_popped_for_a_hung_node, "RPUSH source a b"),
     "unloaded key confirms a version": test_unloaded_keys.test_only_a_key_in_memory_has_a_version_to_forward,
     "evicted key returns": partial(test_caches.test_an_evicted_key_does_not_return_with_a_replica_that_was_away, "cut"),
     "exchange gives, never takes": test_anti_entropy.test_only_keys_that_hints_did_not_repair_are_exchanged,

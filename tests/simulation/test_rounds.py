@@ -9,7 +9,7 @@ import pytest
 
 from tools.cluster.harness import ROOT
 
-ROUNDS = {"": 40, "--mixed": 50, "--mixed --paged": 10, "--regions": 30, "--gray": 20, "--pipelines": 5}
+ROUNDS = {"": 40, "--mixed": 50, "--mixed --paged": 10, "--regions": 30, "--gray": 20, "--waking": 20, "--pipelines": 5}
 """The options of each kind, and how many of its seeds are played. `test_linearizable_seeds.py` has those seeds."""
 SEEDS_IN_A_TEST = 5
 FIRST_SEED = 201
