@@ -23,7 +23,7 @@ def condition_of(line: str) -> str:
 def later_release(line: str) -> str:
     """Return the release that a line needs, if it is later than this one. Otherwise return an empty string."""
     found = _CONDITION.match(line)
-    return found[1] if found and _numbers(found[1]) > _numbers(__version__) else ""
+    return found[1] if found and release_numbers(found[1]) > release_numbers(__version__) else ""
 
 
 def in_this_release(line: str) -> str:
@@ -31,5 +31,6 @@ def in_this_release(line: str) -> str:
     return "" if later_release(line) else line.removeprefix(condition_of(line))
 
 
-def _numbers(release: str) -> list[int]:
+def release_numbers(release: str) -> list[int]:
+    """Return the key by which releases are ordered. As text, 0.10.0 would come before 0.9.0."""
     return [int(digits) for digits in re.findall("[0-9]+", release)]

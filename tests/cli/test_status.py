@@ -217,6 +217,7 @@ def test_a_hint_names_the_nodes_of_each_release_while_they_are_mixed() -> None:
         "[INFO] releases are mixed: 0.1.0 on n1; 0.2.0 on n0, n2. What needs format 3 is off until all nodes read it"
     ]
     assert notes(new, ("0.2.1", 3)) == ["[INFO] releases are mixed: 0.2.0 on n0; 0.2.1 on n1"]
+    assert notes(("0.10.0", 9), ("0.9.0", 9)) == ["[INFO] releases are mixed: 0.9.0 on n1; 0.10.0 on n0"]
     assert "reports no releases" in notes(unknown, unknown)[0]
 
 
