@@ -50,7 +50,7 @@ class View:
             case "stops":
                 member.application[published.REFUSES] = published.STOPPING
             case "runs":
-                member.application |= {published.CONFIG_HASH: b"", published.RELEASE: words[0]}
+                member.application |= {published.CONFIG_HASH: b"", published.RELEASE: words[0], published.FORMAT: 8}
             case "faults":
                 self.fitness.set_fault(words[0], "it is broken")
             case "hangs":
@@ -90,6 +90,7 @@ class View:
         # Release 0.7 ignores terms.
         ("c runs 0.7.0; a accuses d; b accuses d", ""),
         ("c runs 0.7.0; a accuses d; b accuses d; c dies", "d"),
+        ("c runs 0.10.0; a accuses d; b accuses d", "d"),
     ],
 )
 def test_who_is_unfit(steps: str, unfit: str) -> None:

@@ -151,7 +151,8 @@ def test_this_release_obeys_the_lines_that_earlier_ones_skip_and_the_notes_name_
     values = {"config": {"hold-format": True}}
     settings = settings_of(objects_in(render(values)))
     assert (settings.edit_quorum, settings.show("hold-format")) == ("majority", "yes")
-    for tag, ignored in {"v0.7.0-arm64": ["edit-quorum", "hold-format"], "0.8.0": [], "2026.01.05": []}.items():
+    tags = {"v0.7.0-arm64": ["edit-quorum", "hold-format"], "0.8.0": [], "0.10.0": [], "2026.01.05": []}
+    for tag, ignored in tags.items():
         assert re.findall(r"it ignores (\S+),", notes(values | {"image": {"tag": tag}})) == ignored
 
 

@@ -9,7 +9,7 @@ from respkv.config.conf_file import rewrite
 from respkv.config.includes import last_arguments
 from tests.config.reading import folder, refused, started
 
-TEXT = f"#!since 0.8.0 port 7005\n #!since\t{__version__}  timeout 5\n#!since 0.100.0 port 1\n#!since 0.100.0 new '\n"
+TEXT = f"#!since 0.9.0 port 7005\n #!since\t{__version__}  timeout 5\n#!since 0.100.0 port 1\n#!since 0.100.0 new '\n"
 
 
 def test_a_node_and_its_probe_obey_the_lines_up_to_their_release() -> None:
