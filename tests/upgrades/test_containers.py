@@ -12,12 +12,12 @@ from contextlib import contextmanager
 import pytest
 
 from tests.support.chart import all_defaults, only
-from tests.upgrades.releases import FORMAT_8, RELEASE_0_8
+from tests.upgrades.releases import FORMAT_8, FORMAT_9, RELEASE_0_8
 from tools.chart import objects_in, render
 from tools.cluster.harness import ROOT, running_cluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
-earlier_releases = pytest.mark.parametrize("commit", [FORMAT_8, RELEASE_0_8])
+earlier_releases = pytest.mark.parametrize("commit", [FORMAT_8, RELEASE_0_8, FORMAT_9])
 
 
 @contextmanager

@@ -14,7 +14,7 @@ from respkv.storage.disk.format_file import read_format
 from tests.support.supervisor import supervised
 from tests.upgrades import contents, stored
 from tests.upgrades.contents import run
-from tests.upgrades.releases import FORMAT_1, FORMAT_2, RELEASE_0_8
+from tests.upgrades.releases import FORMAT_1, FORMAT_2, FORMAT_9, RELEASE_0_8
 from tools.cluster.harness import free_run, running_cluster, wait_until
 from tools.cluster.wire import wire_to
 
@@ -107,6 +107,38 @@ def test_every_kind_of_data_survives_an_upgrade(release, tmp_path, commit):
             wait_for_replicas(cluster, 3)
             cluster.wait_ready()
             assert contents.read(newcomer, has_collections=False) == before
+
+
+def has_reported(node, key):
+    return key in repr(run(node, [("SELECT", 15), ("XRANGE", "changes:0", "-", "+")]))
+
+
+@pytest.mark.parametrize("is_going_back", [False, True])
+def test_each_release_of_format_9_opens_what_the_other_has_stored(release, tmp_path, is_going_back):
+    """Format 9 adds members that expire, change streams, and the replies that a linearizable database keeps."""
+    directives = [*contents.DIRECTIVES, "--db15-consistency", "linearizable", "--db0-change-stream", "online"]
+    with running_cluster(tmp_path, count=stored.NODES_COUNT, directives=directives, start=False) as cluster:
+        first, entries = cluster[0], [[*release(FORMAT_9), "server"], cluster[0].entry]
+        writer, reader = entries[::-1] if is_going_back else entries
+        for node in cluster.nodes:
+            node.entry = writer
+        cluster.start()
+        expected = contents.fill(cluster, has_collections=True)
+        for node in cluster.running:
+            run(node, [("SELECT", 15), ("INCR", "count")])
+        run(first, [("SADDEX", "online", "PXAT", contents.YEAR_2100_MS, "MEMBERS", 1, "ada")])
+        wait_until("the change stream has the key", lambda: has_reported(first, "online"))
+        expected["replies"] = contents.read(first, has_collections=True)
+        stop_cleanly([first])
+        cluster.kill_all()
+
+        for node in cluster.nodes:
+            node.entry = reader
+        check_upgrade(cluster, expected, has_collections=True)
+        replies = run(first, [("SPEXPIRETIME", "online", "MEMBERS", 1, "ada"), ("SELECT", 15), ("INCR", "count")])
+        assert replies == [[contents.YEAR_2100_MS], b"OK", stored.NODES_COUNT]
+        assert has_reported(first, "online")
+        assert {read_format(node.folder) for node in cluster.nodes} == {9}
 
 
 @pytest.mark.parametrize("commit", [FORMAT_1, FORMAT_2])

@@ -1,4 +1,4 @@
-"""Real processes: linearizable databases and blocking commands beside release 0.8.0, and the switch to format 9."""
+"""Real processes: linearizable databases and blocking commands beside 0.8.0 and 0.9.0, and the switch to format 9."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import signal
 import pytest
 
 from respkv.storage.disk.format_file import read_format
-from tests.upgrades.releases import RELEASE_0_8
+from tests.upgrades.releases import FORMAT_9, RELEASE_0_8
 from tools.cluster.harness import running_cluster, wait_until
 from tools.cluster.wire import packed
 
@@ -120,3 +120,18 @@ def test_either_release_leads_and_the_format_switches_only_without_a_hold(tmp_pa
             lambda: ask(follower, LINEARIZABLE, "GET", "count") == b"6" and formats_of(cluster) == {(9, 9)},
         )
         check_service(cluster, leader=leader)
+
+
+def test_either_release_of_format_9_leads(tmp_path, release):
+    with running_cluster(tmp_path, count=2, directives=DIRECTIVES, start=False) as cluster:
+        cluster[0].entry = [*release(FORMAT_9), "server"]
+        cluster.start()
+        wait_until("it serves", lambda: ask(cluster[0], LINEARIZABLE, "SET", "count", 0) == b"OK")
+        first = first_replica(cluster[0], LINEARIZABLE, "count")
+        leader, follower = sorted(cluster.nodes, key=lambda node: node.id != first)
+        check_service(cluster, leader=leader)
+
+        for node, entry in ((leader, follower.entry), (follower, leader.entry)):
+            restart(cluster, node, entry)
+        check_service(cluster, leader=leader)
+        assert formats_of(cluster) == {(9, 9)}

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from tests.upgrades.offers import HOW_TO_ADD, LIST, PRESENT, listed, offers_of
-from tests.upgrades.releases import FORMAT_1, FORMAT_2, RELEASE_0_8, has_commit
+from tests.upgrades.releases import FORMAT_1, FORMAT_2, FORMAT_9, has_commit
 from tools.cluster.harness import ROOT, running_cluster
 
 
@@ -39,7 +39,7 @@ def test_no_line_was_ever_removed():
 
 @pytest.mark.cluster
 @pytest.mark.slow
-@pytest.mark.parametrize("commit", [FORMAT_1, FORMAT_2, RELEASE_0_8])
+@pytest.mark.parametrize("commit", [FORMAT_1, FORMAT_2, FORMAT_9])
 def test_the_list_covers_an_earlier_release(release, commit, tmp_path):
     offered = offers_of(release(commit), tmp_path)
     assert {"command GET", "flag respkv status --json", "info ring respkv_ring_epoch"} <= offered
