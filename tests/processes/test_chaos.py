@@ -2,8 +2,10 @@
 
 import json
 import math
+import signal
 import subprocess
 import sys
+import threading
 
 import pytest
 
@@ -11,7 +13,9 @@ from tests.processes.namespaces import UNSHARE
 from tests.support.client_programs import PATIENT
 from tools.cluster.harness import PATIENCE_S, ROOT
 from tools.faults.elements import count_elements
+from tools.faults.overwrites import HEALTHY_INDEX, LateWrite
 from tools.faults.probes import Pause, Probe, longest_pause, missed_share
+from tools.faults.systems import running
 
 
 def test_a_pause_ends_with_the_first_success_of_any_later_probe():
@@ -48,5 +52,18 @@ def test_the_matrix_does_a_run_once_and_prints_its_row(tmp_path):
     assert queue["pushed"] > 0
     assert queue["twice"] == 0
     assert outputs[0] == outputs[1]
-    assert outputs[0].count(b"| silent death |") == 4
+    assert outputs[0].count(b"| silent death |") == 5
     assert b"not measured" not in outputs[0]
+
+
+@pytest.mark.cluster
+@pytest.mark.slow
+def test_a_key_is_tried_if_its_first_write_times_out_and_overwritten_if_it_loses_the_second(tmp_path):
+    with running("respkv", tmp_path, PATIENT, count=3) as system:
+        served, late = (LateWrite(system, "", database=0, timeout_s=each, delay_s=0) for each in (PATIENCE_S, 0.1))
+        served.run(threading.Event())
+        system.cluster[0].signal(signal.SIGSTOP)
+        late.run(threading.Event())
+        assert (served.is_tried, late.is_tried, late.is_overwritten()) == (False, True, False)
+        assert system.cluster[HEALTHY_INDEX].ask("SET", late.key, "old") == b"OK"
+        assert late.is_overwritten()

@@ -159,8 +159,8 @@ class Contender:
     columns: dict[str, Traffic]
     programs: tuple[str, ...] = ()
     has_shiftable_clock: bool = True
-    queues: dict[str, int] = field(default_factory=dict)
-    """The database of each column in the table of queues."""
+    databases: dict[str, int] = field(default_factory=dict)
+    """The database of each column in the tables of queues and of overwritten writes."""
     variants: dict[str, Contender] = field(default_factory=dict)
 
 
@@ -170,16 +170,16 @@ _COLD_COLUMNS = {
     LED: _with_cold_keys(_counter, database=0),
     LINEARIZABLE: _with_cold_keys(_linearizable, database=DATABASE),
 }
-_QUEUES = {"respkv": 0, LINEARIZABLE: DATABASE}
+_DATABASES = {"respkv": 0, LINEARIZABLE: DATABASE}
 
 CONTENDERS = {
     "respkv": Contender(
         TwoDatabases,
         _COLUMNS,
-        queues=_QUEUES,
+        databases=_DATABASES,
         variants={
-            IN_REGIONS: Contender(TwoRegions, _COLUMNS, queues=_QUEUES),
-            ON_DISK: Contender(OnDisk, _COLD_COLUMNS, queues=_QUEUES),
+            IN_REGIONS: Contender(TwoRegions, _COLUMNS, databases=_DATABASES),
+            ON_DISK: Contender(OnDisk, _COLD_COLUMNS, databases=_DATABASES),
         },
     ),
     # Go reads the clock without the C library.
@@ -190,12 +190,12 @@ CONTENDERS = {
         lambda folder, _: WithSentinel(folder, down_after_ms=QUICK_MS),
         {"Redis with Sentinel": _counter},
         ("redis-server",),
-        queues={"Redis with Sentinel": 0},
+        databases={"Redis with Sentinel": 0},
     ),
     "cluster": Contender(
         lambda folder, _: RedisClusterSystem(folder, down_after_ms=QUICK_MS),
         {"Redis Cluster": _counter},
         ("redis-server", "redis-cli"),
-        queues={"Redis Cluster": 0},
+        databases={"Redis Cluster": 0},
     ),
 }

@@ -1,6 +1,7 @@
 """The faults of `tools/chaos.py --matrix`. Each harms the first machine, which leads the keys, for some seconds.
 
-Nothing is healed afterwards. So a fault may only be played in a network namespace that ends with the run.
+A fault may last until `Stage.heal`, which removes all rules of the firewall. So use both only in a network namespace
+that ends with the run.
 """
 
 from __future__ import annotations
@@ -42,6 +43,11 @@ class Stage:
     @property
     def host(self) -> str:
         return self.victim[0].host
+
+    def heal(self) -> None:
+        """Stop dropping packets, and continue the victim. A killed one stays down, and a shifted clock stays wrong."""
+        subprocess.run(["iptables", "--flush"], check=True)
+        signal_all(self.victim, signal.SIGCONT)
 
 
 Harm = Callable[[Stage, float], None]

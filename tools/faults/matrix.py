@@ -4,8 +4,11 @@ Each run has a process, a network namespace and a new cluster. A used cluster wo
 doubles its probation, and Redis delays its next failover.
 
 Two machines send probes, of which one is the *successor*: the next replica. The harmed machine has a client too, which
-counts only for results that were given twice. The two machines also use a queue, in the systems that have one. Lines of
-the file with other `--seconds`, `--directives` or RESPKV_COMPILED are ignored, and so are those without queues.
+counts only for results that were given twice. The two machines also use a queue, in the systems that have one. The
+fault is healed after all that is measured, and then the overwritten writes are counted.
+
+Lines of the file with other `--seconds`, `--directives` or RESPKV_COMPILED are ignored, and so are those that lack the
+overwritten writes.
 """
 
 from __future__ import annotations
@@ -34,6 +37,7 @@ from tools import programs
 from tools.faults.contenders import CONTENDERS, PLAIN, Contender
 from tools.faults.elements import Queue
 from tools.faults.gray import FAULTS, Fault, Stage
+from tools.faults.overwrites import TIMEOUTS_S, Overwrites
 from tools.faults.probes import SLOW_S, Pause, Prober, Target, errors_since, longest_pause, missed_share, probing
 from tools.faults.scenes import Clock
 
@@ -102,7 +106,8 @@ def _play(fault: Fault, contender: Contender, folder: Path, settings: Settings) 
         tag = system.tag_led_by_first()
         system.prepare(tag)
         homes = system.machines[1 : 1 + HEALTHY_CLIENTS]
-        queues = {name: Queue(system, f"queue{tag}", homes, database=at) for name, at in contender.queues.items()}
+        queues = {name: Queue(system, f"queue{tag}", homes, database=at) for name, at in contender.databases.items()}
+        overwrites = Overwrites(system, tag, contender.databases)
         healthy = {
             column: [each for home in homes for each in traffic(system, tag, home)]
             for column, traffic in contender.columns.items()
@@ -118,14 +123,23 @@ def _play(fault: Fault, contender: Contender, folder: Path, settings: Settings) 
             # The fault must not begin in the same phase of the heartbeats each time.
             time.sleep(SystemRandom().uniform(0.5, 1.5))
             system.wait_first_leads(tag)
-            began_s = time.monotonic()
-            fault.harm(stage, settings.seconds)
+            with overwrites.writing():
+                began_s = time.monotonic()
+                fault.harm(stage, settings.seconds)
         elements = {name: queue.account(prober, began_s=began_s) for name, queue in queues.items()}
+        stage.heal()
+        overwritten = overwrites.count()
     cells = {name: _cell(prober, healthy=healthy[name], of_victim=of_victim[name], began_s=began_s) for name in healthy}
     before = [probe for target in timed for probe in prober.probes[target] if probe.sent_s >= served_s]
     was_slow = any(probe.sent_s + SLOW_S < min(began_s, probe.succeeded_s) for probe in before)
     is_disturbed = was_slow or prober.delay_s > SLOW_S
-    return {"cells": cells, "queues": elements, "delay_s": prober.delay_s, "disturbed": is_disturbed}
+    return {
+        "cells": cells,
+        "queues": elements,
+        "overwrites": overwritten,
+        "delay_s": prober.delay_s,
+        "disturbed": is_disturbed,
+    }
 
 
 def _summary(cells: Sequence[dict[str, Any]]) -> str:
@@ -152,6 +166,14 @@ def _elements(cells: Sequence[dict[str, Any]]) -> str:
     return counts + (f"; **{twice:,} twice**" if twice else "")
 
 
+def _overwritten(cells: Sequence[dict[str, Any]]) -> str:
+    texts = []
+    for index in range(len(TIMEOUTS_S)):
+        count, tried = (sum(cell[name][index] for cell in cells) for name in ("overwritten", "tried"))
+        texts.append(f"**{count:,} of {tried:,}**" if count else f"0 of {tried:,}")
+    return " / ".join(texts)
+
+
 class Table(NamedTuple):
     """A table of the output. `part` names the part of a run's line that has its cells."""
 
@@ -160,7 +182,7 @@ class Table(NamedTuple):
     describe: Callable[[Sequence[dict[str, Any]]], str]
 
     def columns(self, contender: Contender) -> list[str]:
-        return [*(contender.queues if self.part == "queues" else contender.columns)]
+        return [*(contender.columns if self.part == "cells" else contender.databases)]
 
 
 TABLES = (
@@ -168,6 +190,7 @@ TABLES = (
     Table("missed requests, %", "cells", _missed),
     Table("errors", "cells", _errors),
     Table("lost elements / failed pops / failed pushes", "queues", _elements),
+    Table(f"overwritten writes, with a timeout of {' / '.join(map(str, TIMEOUTS_S))} s", "overwrites", _overwritten),
 )
 
 
@@ -181,7 +204,7 @@ class Matrix:
         self._systems = systems
 
     def _finished(self) -> dict[Run, dict[str, Any]]:
-        lines = [line for line in map(json.loads, self._path.read_text().splitlines()) if "queues" in line]
+        lines = [line for line in map(json.loads, self._path.read_text().splitlines()) if "overwrites" in line]
         found = {Run(*line["run"]): line for line in lines if Settings(*line["settings"]) == self._settings}
         return {run: line for run, line in found.items() if run.fault in self._faults and run.system in self._systems}
 
@@ -242,7 +265,7 @@ class Matrix:
             file.write(json.dumps({"run": run, "settings": self._settings, **result}) + "\n")
 
     def tables(self) -> str:
-        """Return the pauses, the missed requests, the errors and the lost elements, as tables in Markdown."""
+        """Return each of `TABLES` in Markdown."""
         finished = self._finished()
         lines = []
         for table in TABLES:
