@@ -10,12 +10,16 @@ Rule 3: A reply stays until its origin acknowledges it. If it is dropped for its
 Rule 4: The ledgers are valid only under the ballot that has read them from the highest proposal.
 Rule 5: The messages of a script or a transaction stay with its reply until the leader has published them. An origin
 that finds them in its ledger, and has not got the reply, publishes them.
+Rule 6: The commands of an origin wait while its ledger exceeds `WINDOW_BYTES`. Otherwise a long pipeline would push
+replies out that are still in flight.
+Rule 7: A large ledger is emptied and closed when its origin is down. Otherwise every write would carry it until
+`AGE_MAX_S`. One node's view is not enough for that, because the leader or its link may be at fault.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Container
+from collections.abc import Callable, Container
 from typing import Final
 
 from respkv.consensus.tickets import Ledger, Ticket
@@ -24,8 +28,13 @@ from respkv.ids import NodeId
 AGE_MAX_S: Final = 30.0
 """Replies are dropped when their origin has been silent for this long."""
 REPLY_BYTES_MAX: Final = 1 << 20
-BYTES_MAX: Final = 4 << 20
+WINDOW_BYTES: Final = 2 << 20
+"""See rule 6. The batch that fills a window can exceed it by about 2 MiB."""
+BYTES_MAX: Final = 16 << 20
 """For all replies of a group."""
+SMALL_BYTES: Final = 4096
+"""A ledger of this size adds little to the cost of a proposal."""
+SHORT_REPLY_BYTES: Final = 256
 ENTRY_BYTES: Final = 12
 """What a reply takes in a proposal besides its own bytes."""
 
@@ -87,6 +96,17 @@ class Ledgers:
             ledger = self.by_origin[origin] = Ledger(series)
         return ledger
 
+    def larger_than(self, size_bytes: int) -> list[NodeId]:
+        """Return the origins whose replies exceed a size."""
+        return [origin for origin, ledger in self.by_origin.items() if replies_bytes(ledger) > size_bytes]
+
+    def drop_dead(self, is_dead: Callable[[NodeId], bool]) -> None:
+        """Empty and close the large ledgers of origins that are down (rule 7)."""
+        for origin in self.larger_than(SMALL_BYTES):
+            if is_dead(origin):
+                _drop_replies(self.by_origin[origin])
+                self.by_origin[origin].is_closed = True
+
     def trim(self, now: float, *, members: Container[NodeId], room_bytes: int) -> None:
         """Apply the limits before a proposal, which has room for so many bytes of replies."""
         size, self.trim_at = 0, math.inf
@@ -96,33 +116,45 @@ class Ledgers:
             if drop_at > now:
                 if replies:
                     self.trim_at = min(self.trim_at, drop_at)
-                size += ENTRY_BYTES * len(replies)
-                for reply in replies.values():
-                    size += len(reply)
+                size += ENTRY_BYTES * len(replies) + replies_bytes(ledger)
                 for messages in ledger.messages.values():
                     size += sum([ENTRY_BYTES + len(channel) + len(text) for _, channel, text in messages])
             elif origin not in members:
                 del self.by_origin[origin], self._heard_at[origin]
             elif replies:
-                ledger.dropped, ledger.replies, ledger.messages = max(ledger.dropped, *replies), {}, {}
+                _drop_replies(ledger)
         if size > min(room_bytes, BYTES_MAX):
-            self._blank_longest(size - min(room_bytes, BYTES_MAX))
+            self._make_room(size - min(room_bytes, BYTES_MAX))
 
-    def _blank_longest(self, excess_bytes: int) -> None:
-        """Make room. Messages go first, because the leader will probably publish them itself."""
+    def _make_room(self, excess_bytes: int) -> None:
+        """Drop the messages, which the leader will probably publish itself, and then replies.
+
+        Long replies go first, and of those the oldest, which have most likely arrived.
+        """
         for ledger in self.by_origin.values():
             excess_bytes -= sum([len(message[2]) for messages in ledger.messages.values() for message in messages])
             ledger.messages = {}
         kept = [
-            (len(reply), origin, number)
+            (len(reply) > SHORT_REPLY_BYTES, len(ledger.replies) - place, len(reply), origin, number)
             for origin, ledger in self.by_origin.items()
-            for number, reply in ledger.replies.items()
+            for place, (number, reply) in enumerate(ledger.replies.items())
         ]
-        for length, origin, number in sorted(kept, reverse=True):
+        for _, _, length, origin, number in sorted(kept, reverse=True):
             if excess_bytes <= 0:
                 return
             self.by_origin[origin].replies[number] = b""
             excess_bytes -= length
+
+
+def replies_bytes(ledger: Ledger) -> int:
+    size = 0
+    for reply in ledger.replies.values():
+        size += len(reply)
+    return size
+
+
+def _drop_replies(ledger: Ledger) -> None:
+    ledger.dropped, ledger.replies, ledger.messages = max(ledger.dropped, *ledger.replies), {}, {}
 
 
 def keep(ledger: Ledger, number: int, reply: bytes) -> None:

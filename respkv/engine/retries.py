@@ -19,7 +19,7 @@ from collections.abc import Callable, Generator
 from typing import Any, Final
 
 from respkv import formats
-from respkv.consensus.ledgers import Numbered
+from respkv.consensus.ledgers import SMALL_BYTES, WINDOW_BYTES, Numbered, replies_bytes
 from respkv.consensus.tickets import Ledger, Ticket
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.refusals import blames_cluster, denies_effect
@@ -42,7 +42,7 @@ seconds after one has stopped."""
 PAUSE_S: Final = 0.01
 """The pause before each retry. A broken link may not have changed the leader yet."""
 QUIET_S: Final = 0.1
-UNACKNOWLEDGED_BYTES_MAX: Final = 4096
+UNACKNOWLEDGED_BYTES_MAX: Final = SMALL_BYTES
 """If no command acknowledges this many bytes of replies within `QUIET_S`, an empty command does."""
 SILENT_LEADER: Final = NoQuorumError("the key's leader has been silent for too long", outcome=Outcome.NOTHING_DONE)
 _NOT_KEPT: Final = QuorumTimeoutError("its reply was lost with the leader", outcome=Outcome.COMMAND_CARRIED_OUT).reply()
@@ -116,7 +116,7 @@ class _Series:
         if turn_number != self._turn_number:
             self._turn_number, self._is_ticket_new = turn_number, False
             self._last_of.clear()
-        if not self._is_ticket_new and needs_ticket(attempt):
+        if (not self._is_ticket_new and needs_ticket(attempt)) or attempt.words[0] == BARRIER:
             self._ticket, self._is_ticket_new = self._next_ticket(), True
         writes = attempt.is_write and (not attempt.words[0].startswith(b"@") or _may_write(attempt.words))
         attempt.numbered = Numbered(self._ticket, number if writes else 0)
@@ -268,7 +268,9 @@ class Retries:
         series.remove(attempt)
         if attempt.previous is not None and not denies_effect(reply):
             attempt.overtake_earlier()
-        if series.received_bytes > UNACKNOWLEDGED_BYTES_MAX and not self._is_acknowledging:
+        if series.received_bytes > WINDOW_BYTES // 2 and series.open:
+            self._acknowledge_now(series.group)  # The open commands would soon wait for it.
+        elif series.received_bytes > UNACKNOWLEDGED_BYTES_MAX and not self._is_acknowledging:
             self._is_acknowledging = True
             self._operations.start(self._acknowledge())
         attempt.deliver(reply)
@@ -313,6 +315,8 @@ class Retries:
                 self._run(attempt.job, refusal=attempt.reply if denies_effect(attempt.reply) else b"")
         for job in held:
             self._run(job)
+        if ledger is not None and replies_bytes(ledger) > UNACKNOWLEDGED_BYTES_MAX:
+            self._acknowledge_now(series.group)  # The next series erases that ledger.
         return b""
 
     def _close(self, series: _Series, *, until: float) -> Generator[Step, Any, Ledger | None]:
@@ -333,10 +337,12 @@ class Retries:
         """Let leaders drop long replies. Otherwise each proposal of another node's clients would carry them."""
         yield Pause(self._turn.now + QUIET_S)
         self._is_acknowledging = False
-        groups = [each.group for each in self._series.values() if each.received_bytes > UNACKNOWLEDGED_BYTES_MAX]
-        if groups:
-            yield Lead([[BARRIER, key_of_group(group)] for group in groups])
+        for group in [each.group for each in self._series.values() if each.received_bytes > UNACKNOWLEDGED_BYTES_MAX]:
+            self._acknowledge_now(group)
         return b""
+
+    def _acknowledge_now(self, group: int) -> None:
+        self._operations.lead([BARRIER, key_of_group(group)], None, lambda _: None, 2)
 
 
 def _outcome(attempt: _Attempt, ledger: Ledger | None) -> bytes:

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import math
+
 import msgspec
 
-from respkv.consensus.ledgers import Ledgers, keep
+from respkv.consensus.ledgers import WINDOW_BYTES, Ledgers, keep
 from respkv.consensus.tickets import Ledger, Ticket
 from respkv.coordinator.rpc import LEADER_TIMED_OUT
+from respkv.ids import NodeId
 from respkv.keyspace.events import Message
 from respkv.leader.batching import CommandBatch
 from respkv.leader.internal_names import CLOSE
-from respkv.leader.jobs import Job
+from respkv.leader.jobs import NO_ITEMS, Job
 from respkv.resp.writer import bulk
 
 
@@ -30,6 +33,27 @@ def admit(batch: CommandBatch, ledgers: Ledgers, now: float) -> None:
         batch.keep_only([job for job in batch.jobs if not job.is_abandoned()])
         for job in late:
             job.fail(LEADER_TIMED_OUT)
+
+
+def take_deferred(batch: CommandBatch, ledgers: Ledgers) -> list[Job]:
+    """Remove and return the commands that wait until their origin acknowledges replies (rule 6 of `ledgers`).
+
+    If it never does, they fail at their deadline, and the origin closes its series. Reads may have no ticket, so all
+    later commands from the same node wait too.
+    """
+    full = ledgers.larger_than(WINDOW_BYTES)
+    if not full:
+        return NO_ITEMS
+    sources: set[NodeId] = set()
+    running: list[Job] = []
+    deferred: list[Job] = []
+    for job in batch.jobs:
+        numbered = job.numbered
+        if numbered is not None and numbered.number and numbered.ticket.origin in full and job.write_by < math.inf:
+            sources.add(job.source())
+        (deferred if job.source() in sources and job.words[0] != CLOSE else running).append(job)
+    batch.keep_only(running)
+    return deferred
 
 
 def need_proposal(jobs: list[Job]) -> bool:

@@ -32,9 +32,11 @@ from functools import partial
 from typing import Any, Final
 
 from respkv.background.local_node import LocalNode
+from respkv.cluster.members import MemberState
 from respkv.cluster.published import ABSTAINS, REFUSES, STOPPING
 from respkv.consensus.ballots import Request, Write, ballot_of, node_of
 from respkv.consensus.leaders import find_detours
+from respkv.consensus.ledgers import WINDOW_BYTES
 from respkv.consensus.proposer import Learning, Proposer
 from respkv.consensus.rounds import Rounds
 from respkv.coordinator.route_table import RouteTable
@@ -75,6 +77,8 @@ PAUSE_MIN_S, PAUSE_MAX_S = 0.02, 0.25
 OUTVOTED_S: Final = 0.3
 """If the replicas follow another leader for this long, their view is not merely lagging. This node then passes its
 commands to one of them (rule 5)."""
+DEFERRED_S: Final = 0.005
+"""The pause after a batch whose commands all have to wait for an acknowledgement (rule 6 of `consensus.ledgers`)."""
 WRITES_PER_PROPOSAL: Final = 2
 SYNCS_MAX: Final = 3
 """How often a batch fetches the collections that it lacks. No leader writes meanwhile, so one sync is enough unless
@@ -184,6 +188,7 @@ class _Leadership:
         if is_clock_wrong or has_abstentions or self._abstention.reasons:
             self._abstention.follow(WRONG_CLOCK, applies=is_clock_wrong)
         self._abstention.follow_majority()
+        self.proposer.ledgers.drop_dead(self._is_dead)
         if self._is_busy:
             return
         if (self.proposer.ballot or self._open is not None) and (not self._leads() or self._is_outbid()):
@@ -194,6 +199,11 @@ class _Leadership:
                 self._executor.submit(_Upkeep(self._group))
             except ClientError:
                 self._give_up()
+
+    def _is_dead(self, node: NodeId) -> bool:
+        """Return whether a node is down, and other nodes get no answers from it either."""
+        membership = self._local.membership
+        return membership.state_of(node) is MemberState.DOWN and membership.fitness.has_failed(node)
 
     def _is_outbid(self) -> bool:
         """Return whether any replica has promised a higher ballot.
@@ -397,6 +407,8 @@ class _Leadership:
         elif batch.jobs:
             yield from self._learn(proposer.confirm())
             kept_replies.keep_replies(batch.jobs)
+        elif batch.queues[0].waiting and proposer.ledgers.larger_than(WINDOW_BYTES):
+            yield Pause(self._turn.now + DEFERRED_S)
         batch.written()
 
     def _needs_empty_write(self, batch: CommandBatch) -> bool:
@@ -449,6 +461,8 @@ class _Leadership:
         self._end_late(batch, self._turn.now)
         kept_replies.admit(batch, self.proposer.ledgers, self._turn.now)
         self._executor.waits.require_heard(since=self._fresh_since)
+        if deferred := kept_replies.take_deferred(batch, self.proposer.ledgers):
+            self._executor.resume(deferred)
         return self._executor.rehearse(batch, known=self.proposer.known)
 
     @staticmethod

@@ -13,6 +13,7 @@ from respkv.consensus.tickets import Ledger, Ticket
 from respkv.coordinator.rpc import TIMED_OUT
 from respkv.databases import key_of_group
 from respkv.engine.forwarded import COMMANDS
+from respkv.engine.retries import QUIET_S
 from respkv.transport import frames
 from tests.simulation.ballot_scene import BallotScene
 from tests.simulation.listener import Listener
@@ -274,6 +275,78 @@ def test_the_message_of_a_transaction_is_published_once(fault: str) -> None:
     assert listener.texts() == [b"1"]
 
 
+def push_long_jobs(lab: Lab, count: int, *, size: int) -> list[bytes]:
+    jobs = [str(number).ljust(size, "x") for number in range(count)]
+    for job in jobs:
+        lab.scene.call(lab.leader, f"RPUSH l {job}")
+    return [job.encode() for job in jobs]
+
+
+@pytest.mark.slow
+def test_a_long_pipeline_waits_while_its_replies_are_lost() -> None:
+    lab = Lab()
+    scene, jobs = lab.scene, push_long_jobs(lab, 8, size=1_000_000)
+    lab.lose_replies()
+    reader = scene.begin(lab.origin, *["LPOP l"] * len(jobs), "LLEN l")
+    scene.run(0.3)
+    replies, seconds = scene.timed(lab.third, "SELECT 2", "INCR k", "LLEN l")
+    assert replies[1:] == [11, 4]
+    assert seconds < 0.1
+    scene.process(lab.leader).kill()
+    assert scene.end(reader) == [*jobs, 0]
+
+
+@pytest.mark.slow
+def test_a_long_pipeline_is_acknowledged_as_it_runs_and_keeps_its_order() -> None:
+    lab = Lab(delay_s=(0.005, 0.005), sync_s=(0.0001, 0.0001))
+    jobs = push_long_jobs(lab, 12, size=1_000_000)
+    replies, seconds = lab.scene.timed(lab.origin, "SELECT 2", *["LPOP l"] * len(jobs), "LLEN l")
+    assert replies[1:] == [*jobs, 0]
+    assert seconds < 2 * QUIET_S
+
+
+@pytest.mark.slow
+def test_a_read_does_not_overtake_writes_that_wait_for_an_acknowledgement() -> None:
+    lab = Lab()
+    jobs, replies = push_long_jobs(lab, 6, size=1_000_000), lab.lose_replies()
+    reader = lab.scene.begin(lab.origin, *["LPOP l"] * len(jobs), "LLEN l")
+    lab.scene.run(0.2)
+    replies.deliver()
+    assert lab.scene.end(reader)[-1] == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("dead", ["origin", "leader"])
+def test_long_replies_leave_the_proposals_soon_after_a_crash(dead: str) -> None:
+    lab = Lab()
+    scene, (job,) = lab.scene, push_long_jobs(lab, 1, size=5000)
+    lab.lose_replies()
+    scene.begin(lab.origin, "LPOP l")
+    scene.run(0.03)
+    assert max(map(len, lab.kept())) > len(job)
+    scene.process(getattr(lab, dead)).kill()
+    scene.run(1.5)
+    assert scene.call(lab.third, "INCR k") == 11
+    assert max(map(len, lab.kept())) < len(job)
+
+
+@pytest.mark.slow
+def test_a_leader_without_a_link_to_the_origin_keeps_its_long_replies() -> None:
+    lab = Lab()
+    scene, jobs = lab.scene, push_long_jobs(lab, 1, size=5000)
+    scene.pose_as_earlier_release(lab.third)  # The leader stays.
+    replies, closing = lab.lose_replies(), lab.delay_closing()
+    reader = scene.begin(lab.origin, "LPOP l")
+    scene.run(0.03)
+    replies.remove()
+    scene.world.network.block([(lab.leader, lab.origin)], refuses=True)
+    scene.run(0.6)
+    assert scene.call(lab.third, "INCR k") == 11
+    scene.process(lab.leader).kill()
+    closing.remove()
+    assert scene.end(reader) == jobs
+
+
 def ledgers_with(**lengths: int) -> Ledgers:
     kept = Ledgers({})
     for origin, length in lengths.items():
@@ -292,6 +365,14 @@ def test_tickets_acknowledge_replies_and_end_earlier_series() -> None:
     assert not kept.admit(Ticket("a", 6, 1, []), 0.0).is_closed
     assert ledger.is_closed
     assert not kept.close("a", 5, 0.0).is_closed
+
+
+def test_the_oldest_long_replies_make_room_first() -> None:
+    kept = ledgers_with(a=5)
+    for number in (2, 3, 4):
+        keep(kept.by_origin["a"], number, bytes(1000 + number))
+    kept.trim(1.0, members={"a"}, room_bytes=2500)
+    assert [*map(len, kept.by_origin["a"].replies.values())] == [5, 0, 1003, 1004]
 
 
 def test_the_longest_replies_make_room_and_old_ones_leave_a_mark() -> None:

@@ -97,6 +97,7 @@ from tests.simulation.bugs import (
     shortcuts,
     siblings,
     slices,
+    stalls,
     storage,
     surveys,
     two_leaders,
@@ -137,6 +138,7 @@ FILES = (
     shortcuts,
     siblings,
     slices,
+    stalls,
     storage,
     surveys,
     two_leaders,
@@ -445,6 +447,17 @@ SCENES: dict[str, Callable[[], None]] = {
     ),
     "ledgers have no total limit": retried.test_the_longest_replies_make_room_and_old_ones_leave_a_mark,
     "ledger of a former member stays": retried.test_the_longest_replies_make_room_and_old_ones_leave_a_mark,
+    "ledger has no window": retried.test_a_long_pipeline_waits_while_its_replies_are_lost,
+    "read overtakes deferred writes": retried.test_a_read_does_not_overtake_writes_that_wait_for_an_acknowledgement,
+    "full window is acknowledged late": retried.test_a_long_pipeline_is_acknowledged_as_it_runs_and_keeps_its_order,
+    "closed ledger is not acknowledged": partial(
+        retried.test_long_replies_leave_the_proposals_soon_after_a_crash, "leader"
+    ),
+    "short replies make room": retried.test_the_oldest_long_replies_make_room_first,
+    "replies of a dead origin stay": partial(
+        retried.test_long_replies_leave_the_proposals_soon_after_a_crash, "origin"
+    ),
+    "origin without a link counts as dead": retried.test_a_leader_without_a_link_to_the_origin_keeps_its_long_replies,
     "read before a write is not kept": partial(retried.test_a_pipeline_whose_replies_are_lost_runs_once, "kill", 0),
     "pipelined scripts have no connection": partial(
         retried.test_a_pipeline_whose_replies_are_lost_runs_once, "kill", 0

@@ -85,7 +85,7 @@ def reply_of_any_length_is_kept() -> list[Patch]:
 
 @bug("ledgers have no total limit")
 def ledgers_have_no_total_limit() -> list[Patch]:
-    return [(Ledgers, "_blank_longest", lambda self, excess_bytes: None)]
+    return [(Ledgers, "_make_room", lambda self, excess_bytes: None)]
 
 
 @bug("ledger of a former member stays")
