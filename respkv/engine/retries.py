@@ -10,6 +10,8 @@ Replies that arrive meanwhile do not count: a read may have run in front of a wr
 Rule 3: A read that is repeated must not see the later writes of its connection. So the ledger keeps its reply if there
 are any. Without a ledger, it fails if one of them has the same key.
 Rule 4: A command is not sent again if a later one of its connection has run in its group. It fails without an effect.
+Rule 5: A command of a linearizable database is retried for up to `RETRY_S` while its client is connected and a majority
+of its group answers this node. Otherwise it gets only `WAIT_TIMEOUTS`.
 """
 
 from __future__ import annotations
@@ -39,6 +41,8 @@ from respkv.transport.steps import Lead, Pause, Step, Steps
 WAIT_TIMEOUTS: Final = 2.5
 """How long a command waits for a leader, in units of `request-timeout`. Without a verdict, another node leads three
 seconds after one has stopped."""
+RETRY_S: Final = 20.0
+"""See rule 5. It is less than the time for which a ledger keeps a reply."""
 PAUSE_S: Final = 0.01
 """The pause before each retry. A broken link may not have changed the leader yet."""
 QUIET_S: Final = 0.1
@@ -64,7 +68,7 @@ class _Attempt(Job):
         self._retries = retries
         self.job = job
         self.series = series
-        self.began = job.held_since or now
+        self.began = job.retried_since or job.held_since or now
         self.number = 0
         self.previous: _Attempt | None = None
         """The command before it in its connection's pipeline."""
@@ -188,7 +192,7 @@ class Retries:
 
     def _run(self, job: Job, *, refusal: bytes = b"") -> None:
         """Start a command again. If its time is up, it fails with the leader's last refusal, if there was one."""
-        if job.held_since + self.patience_s() <= self._turn.now:
+        if job.held_since and job.held_since + self.patience_s() <= self._turn.now:
             job.reply = refusal or SILENT_LEADER.reply() * job.count()
             job.finish()
             return
@@ -235,7 +239,7 @@ class Retries:
                 return False
         series = self._series_of(self._coordinator.table.ring.group_of(job.partition))
         if series.held is not None:
-            job.held_since = job.held_since or self._turn.now
+            job.retried_since = job.retried_since or job.held_since or self._turn.now
             series.held.append(job)
             return True
         attempt = _Attempt(self, job, series, self._turn.now)
@@ -277,12 +281,28 @@ class Retries:
 
     def _since(self, attempt: _Attempt) -> float:
         """Return from when the time for retries counts: from the first refused try, or from the first lost reply."""
-        return attempt.began if denies_effect(attempt.reply) else attempt.job.held_since or self._turn.now
+        return attempt.began if denies_effect(attempt.reply) else attempt.job.retried_since or self._turn.now
 
     def _is_worth_retry(self, attempt: _Attempt) -> bool:
         if not blames_cluster(attempt.reply) or not self._may_have_leader(attempt.series):
             return False
-        return not denies_effect(attempt.reply) or self._turn.now < attempt.began + self.patience_s()
+        if not denies_effect(attempt.reply) or self._turn.now < attempt.began + self.patience_s():
+            return True
+        return self._is_patient(attempt.job, since=attempt.began)
+
+    def _is_patient(self, job: Job, *, since: float) -> bool:
+        """Return whether a command may be retried beyond `WAIT_TIMEOUTS` (rule 5)."""
+        return self._turn.now < since + RETRY_S and not job.has_client_left() and self._hears_majority(job.partition)
+
+    def _hears_majority(self, partition: int) -> bool:
+        table = self._coordinator.table
+        route = table.routes[partition]
+        return route.is_linearizable and len(route.counting - table.suspects) >= route.quorum.pw
+
+    def _retry(self, job: Job, *, refusal: bytes = b"") -> None:
+        """Start a command in the next series. While rule 5 allows it, each attempt gets the full timeouts."""
+        job.held_since = 0.0 if self._is_patient(job, since=job.retried_since) else job.retried_since
+        self._run(job, refusal=refusal)
 
     def _may_have_leader(self, series: _Series) -> bool:
         """Return whether a group still exists, and this node sees a majority of its replicas."""
@@ -294,7 +314,7 @@ class Retries:
 
     def _recover(self, series: _Series, *, since: float) -> Steps:
         """Find out which commands of a series have run, and send the others again."""
-        ledger = yield from self._close(series, until=since + self.patience_s())
+        ledger = yield from self._close(series, since=since)
         self.running_count -= 1
         if self._series.get(series.group) is series:
             del self._series[series.group]
@@ -303,7 +323,7 @@ class Retries:
             self._last_series, ledger = max(self._last_series, ledger.series), Ledger(series.number)
         attempts, held = series.take_open(), series.held or []
         for attempt in attempts:
-            attempt.job.held_since = attempt.job.held_since or since
+            attempt.job.retried_since = attempt.job.retried_since or since
             if ledger is not None and attempt.number in ledger.replies:
                 attempt.overtake_earlier()
                 if not attempt.reply or blames_cluster(attempt.reply):
@@ -312,14 +332,14 @@ class Retries:
             if reply := _outcome(attempt, ledger):
                 attempt.deliver(reply)
             else:
-                self._run(attempt.job, refusal=attempt.reply if denies_effect(attempt.reply) else b"")
+                self._retry(attempt.job, refusal=attempt.reply if denies_effect(attempt.reply) else b"")
         for job in held:
-            self._run(job)
+            self._retry(job)
         if ledger is not None and replies_bytes(ledger) > UNACKNOWLEDGED_BYTES_MAX:
             self._acknowledge_now(series.group)  # The next series erases that ledger.
         return b""
 
-    def _close(self, series: _Series, *, until: float) -> Generator[Step, Any, Ledger | None]:
+    def _close(self, series: _Series, *, since: float) -> Generator[Step, Any, Ledger | None]:
         """Return the ledger of a series, or None if no leader has closed it in time."""
         words = [CLOSE, key_of_group(series.group), self._coordinator.me.encode(), b"%d" % series.number]
         while True:
@@ -330,7 +350,8 @@ class Retries:
             if not reply.startswith(b"-"):
                 ledger: Ledger = _decode_ledger(blobs_in(reply)[0])
                 return ledger
-            if self._turn.now >= until:
+            is_awaited = any(self._is_patient(attempt.job, since=since) for attempt in series.open.values())
+            if not is_awaited and self._turn.now >= since + self.patience_s():
                 return None
 
     def _acknowledge(self) -> Steps:

@@ -136,6 +136,13 @@ class Loaded:
 
 
 @dataclass(slots=True)
+class LoadProgress:
+    """Loads that are read together have not finished, but the disk has just read some of their keys."""
+
+    tokens: list[int]
+
+
+@dataclass(slots=True)
 class Scanned:
     """The result of one of `Departures.scans`."""
 
@@ -218,6 +225,7 @@ Notice = (
     | OtherCluster
     | LogDurable
     | Loaded
+    | LoadProgress
     | Scanned
     | WrittenOut
     | Saved

@@ -251,7 +251,7 @@ def test_a_node_does_not_lead_while_its_reads_hang():
     scene, keys = scene_with_keys_on_disk(3)
     scene.process(0).disk.stall_loads()
     scene.send(1, f"INCR {keys[0]}")
-    scene.wait_until(lambda: unfit(scene, 1) == {0}, within_s=5.0, step_s=0.1)
+    scene.wait_until(lambda: unfit(scene, 1) == {0}, within_s=3.2, step_s=0.1)
     assert scene.node(1).membership.fitness.problem_of(scene.process(0).me).kind == "disk"
     assert scene.ask(1, f"INCR {keys[1]}") == [2]
     scene.run(PROBATION_MIN_S + 1.0)

@@ -38,6 +38,7 @@ from tests.datatypes import test_unions_in_a_cluster as test_unions
 from tests.engine import test_long_scripts_in_a_cluster as test_long_scripts
 from tests.engine import test_retries as retried
 from tests.leader import test_handover
+from tests.linearizable import test_hung_disks as hung
 from tests.linearizable import test_hung_followers as followers
 from tests.linearizable import test_linearizable_copies as decided
 from tests.linearizable import test_linearizable_leaders as leaders
@@ -487,6 +488,13 @@ SCENES: dict[str, Callable[[], None]] = {
         test_failover.test_healthy_nodes_serve_during_a_fault, "lost-regions"
     ),
     "hung reads go unnoticed": test_failover.test_a_node_does_not_lead_while_its_reads_hang,
+    "retries end early": hung.test_a_long_load_that_makes_progress_causes_no_failover,
+    "retries never end": partial(hung.test_retries_end_without_a_failover_if_all_disks_hang, "200"),
+    "retries outlast their client": hung.test_a_command_is_not_retried_for_long_after_its_client_has_left,
+    "retries go on without a majority": partial(hung.test_errors_come_soon_without_a_majority, 0),
+    "hung disk is noticed late": partial(hung.test_commands_succeed_soon_although_a_disk_hangs, 0, 3.9),
+    "progress of a load is ignored": hung.test_a_long_load_that_makes_progress_causes_no_failover,
+    "disk is judged before peers report": partial(hung.test_retries_end_without_a_failover_if_all_disks_hang, "2000"),
     "busy disk counts as hung": partial(test_failover.test_slow_disks_cause_no_failover, (0,), 1.5),
     "shared disk stall convicts": partial(test_failover.test_slow_disks_cause_no_failover, (0, 1, 2), 7.0),
     "only healthy replica stays on probation": (

@@ -20,15 +20,15 @@ from respkv.coordinator.operations import Operations
 from respkv.storage.load_queue import LoadQueue
 from respkv.transport.steps import Steps
 
-PROBE_S: Final = 1.0
+PROBE_S: Final = 0.3
 """After this time the other replicas load the key too. Their reports then arrive before `LOAD_HUNG_S`."""
 SYNC_STALLED_S: Final = 3.0
-LOAD_STALLED_S: Final = 2.0
+LOAD_STALLED_S: Final = 1.3
 """A sync of the log or a load that takes longer is reported."""
-LOAD_HUNG_S: Final = 4.0
-KEY_S: Final = 0.03
-KEYS_MAX_S: Final = 8.0
-"""Loads are read in batches, so `LOAD_HUNG_S` grows by `KEY_S` for each key that is being read, up to this time."""
+LOAD_HUNG_S: Final = 2.5
+"""With the failover, commands then take under four seconds. redis-py sends a command again after five."""
+REPORT_ROUNDS: Final = 4
+"""Nodes check their disks once in each round of gossip, which can delay a peer's report by this many rounds."""
 SHARED_S: Final = 10.0
 """How long a peer's report counts (rule 3). A very slow disk is reported only during a part of each read."""
 
@@ -44,7 +44,7 @@ class DiskWatch:
         self._unsynced = (0, 0.0)
         """The oldest turn that waits for a sync of the log, and since when it is the oldest."""
         self._unloaded = (0, 0.0)
-        """The token of the oldest load, and since when it is the oldest."""
+        """The token of the oldest load, and since when it is the oldest and has made no progress."""
         self._probe_at = self._hung_at = math.inf
         self._shared_until = -math.inf
 
@@ -56,9 +56,7 @@ class DiskWatch:
         if not turn or turn != self._unsynced[0] or has_slept:
             self._unsynced = turn, now
         if not token or token != self._unloaded[0] or has_slept:
-            self._unloaded = token, now
-            self._hung_at = now + LOAD_HUNG_S + min(KEY_S * self._load_queue.keys_waiting, KEYS_MAX_S)
-            self._probe_at = now + PROBE_S
+            self._watch_load(token)
         if now >= self._probe_at:
             self._probe_at = math.inf
             self._operations.start(self._probe(*self._load_queue.first_key_of(token)))
@@ -71,6 +69,16 @@ class DiskWatch:
         if fitness.is_reported_by_fit_peer(DISK):
             self._shared_until = now + SHARED_S
         fitness.set_disk_hung(is_hung=now >= max(self._hung_at, self._shared_until))
+
+    def on_progress(self, tokens: list[int]) -> None:
+        """Note that the disk has read some keys of these loads (rule 2)."""
+        if self._unloaded[0] in tokens:
+            self._watch_load(self._unloaded[0])
+
+    def _watch_load(self, token: int) -> None:
+        now, report_s = self._turn.now, PROBE_S + LOAD_STALLED_S + REPORT_ROUNDS * self._membership.interval_s
+        self._unloaded = token, now
+        self._probe_at, self._hung_at = now + PROBE_S, now + max(LOAD_HUNG_S, report_s)
 
     def _probe(self, partition: int, key: bytes) -> Steps:
         """Make the other replicas load a key (rule 3). Their answers do not matter."""

@@ -50,12 +50,12 @@ class Probation:
         self._length_s = PROBATION_MIN_S
         self._faulty_at = -math.inf
         self._ended_at = -math.inf
-        self._disk_watch = DiskWatch(operations, membership=membership, load_queue=load_queue)
+        self.disk_watch = DiskWatch(operations, membership=membership, load_queue=load_queue)
 
     def tick(self, *, is_stopping: bool) -> None:
         """Call it after `Membership.tick`."""
         now, fitness = self._turn.now, self._fitness
-        self._disk_watch.tick()
+        self.disk_watch.tick()
         if not fitness.term % 2:
             return
         if not self._is_on:

@@ -6,8 +6,11 @@ import math
 
 from respkv.consensus import ledgers
 from respkv.engine import retries
+from respkv.engine.forwarding import CommandJob
+from respkv.engine.retries import Retries
 from respkv.linearizable import kept_replies
 from respkv.linearizable.leadership import _Leadership
+from respkv.node.membership import disk_watch
 from tests.simulation.bug import Patch, bug
 
 # --- Large ledgers.
@@ -53,3 +56,41 @@ def replies_of_a_dead_origin_stay() -> list[Patch]:
 @bug("origin without a link counts as dead")
 def origin_without_a_link_counts_as_dead() -> list[Patch]:
     return [(_Leadership, "_is_dead", lambda self, node: node not in self._local.table.usable)]
+
+
+# --- Hung disks.
+
+
+@bug("retries end early")
+def retries_end_early() -> list[Patch]:
+    return [(retries, "RETRY_S", 0.0)]
+
+
+@bug("retries never end")
+def retries_never_end() -> list[Patch]:
+    return [(retries, "RETRY_S", math.inf)]
+
+
+@bug("retries outlast their client")
+def retries_outlast_their_client() -> list[Patch]:
+    return [(CommandJob, "has_client_left", lambda self: False)]
+
+
+@bug("retries go on without a majority")
+def retries_go_on_without_a_majority() -> list[Patch]:
+    return [(Retries, "_hears_majority", lambda self, partition: True)]
+
+
+@bug("hung disk is noticed late")
+def hung_disk_is_noticed_late() -> list[Patch]:
+    return [(disk_watch, "LOAD_HUNG_S", 4.0)]
+
+
+@bug("progress of a load is ignored")
+def progress_of_a_load_is_ignored() -> list[Patch]:
+    return [(disk_watch.DiskWatch, "on_progress", lambda self, tokens: None)]
+
+
+@bug("disk is judged before peers report")
+def disk_is_judged_before_peers_report() -> list[Patch]:
+    return [(disk_watch, "REPORT_ROUNDS", 0)]
