@@ -7,10 +7,11 @@
 - the process: it dies, hangs, pauses for 0.3 to 1.5 s, runs a tenth of the time, flaps (also around the end of its
   probation), or has a long turn with or without heartbeats.
 - single messages: the commands of a linearizable database arrive late, or their replies are lost.
-- the machine: a sync of the log stalls, or the clock jumps by an hour or two days, on one node or on all.
+- the disk: a sync of the log stalls, reads hang, or each read takes up to two seconds.
+- the clock: it jumps by an hour or two days, on one node or on all.
 
 A quarter of the mixed seeds, and three in ten of the linearizable and regional seeds with faults, draw these faults
-too, except for the jumps of clocks.
+too, except for the jumps of clocks and the faults of reads.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from respkv.simulation.world import World
 
 LOSS_RATIO: Final = 0.3
 PAUSE_S: Final = (0.3, 1.5)
+SLOW_READ_S: Final = (0.2, 2.0)
 HOUR_MS: Final = 3_600_000
 JUMPS_MS: Final = (HOUR_MS, HOUR_MS, 48 * HOUR_MS)
 
@@ -124,6 +126,19 @@ class GrayFault:
         disk = self._victim.disk
         disk.stalls_syncs = True
         self._healings.append(disk.resume_syncs)
+
+    def hung_disk(self) -> None:
+        """No load finishes, and in most seeds no sync either."""
+        disk = self._victim.disk
+        disk.stall_loads()
+        self._healings.append(disk.resume_loads)
+        if self._rng.random() < 0.7:
+            self.stalled_sync()
+
+    def slow_reads(self) -> None:
+        disk = self._victim.disk
+        self._healings.append(partial(setattr, disk, "read_s", disk.read_s))
+        disk.read_s = SLOW_READ_S
 
     # --- Connections.
 

@@ -122,6 +122,11 @@ class Packets:
     def read(self) -> Packet:
         return [[b"LLEN", self._tags[0] + b"queue"]]
 
+    def cold(self) -> Packet:
+        """Return a command on new keys, which a leader with more data than memory has to look up on its disk."""
+        keys = [self._tags[0] + b"cold%d" % next(self._numbers) for _ in range(self._rng.choice((1, 1, 100)))]
+        return [[b"SUNION", *keys]]
+
     @property
     def jobs(self) -> bytes:
         """The list for which workers wait."""

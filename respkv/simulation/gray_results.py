@@ -25,10 +25,14 @@ def repeated_results(requests: list[Request]) -> Iterator[str]:
 
 
 def early_errors(requests: Iterable[Request], *, is_linearizable: bool, patience_s: float) -> Iterator[str]:
-    """Yield the errors that a node has to hide, unless it has waited for a leader for `patience_s`."""
+    """Yield the errors that a node has to hide.
+
+    In a linearizable database that is all. Elsewhere reads and blocking pops may fail only after `patience_s`.
+    """
     for request in requests:
-        is_hidden = is_linearizable or request.words[0] in READS or request.words[0] in BLOCKING_POPS
-        if is_hidden and isinstance(request.reply, Exception) and request.replied < request.invoked + patience_s:
+        is_repeated = request.words[0] in READS or request.words[0] in BLOCKING_POPS
+        is_hidden = is_linearizable or (is_repeated and request.replied < request.invoked + patience_s)
+        if is_hidden and isinstance(request.reply, Exception):
             yield f"the client of a healthy node got an error: {request}"
 
 

@@ -1,15 +1,15 @@
 """The course of a seed with `--gray`, and the checks of service, verdicts and results during its one fault.
 
 - service: healthy nodes serve `INCR` and `LPOP` within 1.2 s, and `GET` and `SET` within 0.25 s. A very slow node loses
-  its keys within 5 s.
+  its keys within 5 s. A hung disk delays commands by less than 4 s.
 - verdicts: only the faulty node becomes unfit, or both ends of a faulty link, or any node while all clocks change. If
   all are set forward by more than a day, commands may pause for 2.5 s. None does without a fault, in a long turn with
-  heartbeats, between regions, or beside an earlier release.
+  heartbeats, with a slow disk, between regions, or beside an earlier release.
 - naming: all healthy nodes of its region name a problem of the node.
 - results: with strict quorums or a linearizable database, no two clients get the same `INCR` result or element. No lock
   expires early.
-- errors: healthy nodes hide the fault in a linearizable database, and otherwise from reads and blocking pops, for as
-  long as they wait for a leader. A pipeline of a linearizable database runs once, and in its order.
+- errors: healthy nodes give none in a linearizable database. Elsewhere they hide the fault from reads and blocking
+  pops while they wait for a leader. A pipeline of a linearizable database runs once, and in its order.
 - jobs: each acknowledged push is delivered, still there, or explained by a pop that failed.
 - the end: the node leads again. Some seeds wait until no proposal has replies.
 """
@@ -32,7 +32,7 @@ from respkv.simulation.clients import Reader
 from respkv.simulation.gray_faults import GrayFault
 from respkv.simulation.gray_probes import Packets, Probe
 from respkv.simulation.gray_results import early_errors, kept_replies, miscounts, repeated_results, unexplained_jobs
-from respkv.simulation.gray_scenario import EARLIER_FORMAT, PROMISES
+from respkv.simulation.gray_scenario import EARLIER_FORMAT, MEMORY_BYTES, OF_READS, PROMISES
 from respkv.simulation.history import Request
 from respkv.simulation.process import Process
 from respkv.simulation.programs import Packet
@@ -84,6 +84,8 @@ class GrayRun:
             yield f"{START_S} s after the start, {obstacle}"
             return
         self._choose_victim()
+        if self._scenario.gray in OF_READS and (obstacle := world.wait(self._fill_memory, START_S, step_s=0.2)):
+            yield obstacle
         tags = {database: self._choose_tags(database) for database in (self._available, self._linearizable)}
         leaders = self._leaders(self._peer, tags)
         for database, own in tags.items():
@@ -146,6 +148,19 @@ class GrayRun:
             self._near.sort(key=lambda each: each.me != leader or not formats.FAILOVERS.is_in(each.newest_format))
         self._victim, self._peer = self._near[:2]
 
+    def _fill_memory(self) -> str:
+        """Write further keys to the victim's partitions, unless it has some only on its disk. Returns nothing then."""
+        assert self._victim.node is not None
+        if not self._victim.node.store.residency.resident:
+            return ""
+        for database in (self._available, self._linearizable):
+            reader, tag = Reader(self._world, self._peer), self._choose_tags(database)[0]
+            reader.select(database)
+            keys = [tag + b"filler%d" % self._rng.getrandbits(32) for _ in range(10)]
+            reader.ask(*[[b"SET", key, bytes(MEMORY_BYTES // 40)] for key in keys])
+            reader.close()
+        return f"n{self._victim.index} keeps all its keys in memory"
+
     def _choose_tags(self, database: int) -> list[bytes]:
         """Return a tag that the victim leads and one that its peer leads, as far as they lead any."""
         led = {self._leader(self._peer, database, tag): tag for tag in TAGS}
@@ -164,6 +179,8 @@ class GrayRun:
         if self._scenario.gray.startswith("clock"):
             for process in (self._victim, self._peer):
                 self._add_probe(process, database, packets.locks, pause_s=pause_s)
+        if self._scenario.gray in OF_READS:
+            self._add_probe(self._peer, database, packets.cold, pause_s=pause_s)
         if database == self._available:
             self._add_probe(self._peer, database, packets.plain, pause_s=PLAIN_PAUSE_S)
             self._add_probe(self._rng.choice(self._near[1:3]), database, packets.read, pause_s=pause_s)

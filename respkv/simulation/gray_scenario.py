@@ -17,6 +17,7 @@ from respkv.simulation.scenario import BUSY_TURN_S, TURN_S, Scenario
 
 FAILOVER_S: Final = 1.2
 SLOW_FAILOVER_S: Final = 5.0
+HUNG_DISK_S: Final = 4.0
 EARLIER_FORMAT: Final = formats.FAILOVERS.format - 1
 
 
@@ -54,6 +55,8 @@ PROMISES: Final = {
     "stuttering": Promise(is_named=False, moves_keys=False),
     "long-turn": replace(_HARMLESS, seconds=3.0, pause_s=3.0 + FAILOVER_S),
     "stalled-sync": replace(_HARMLESS, seconds=4.0, is_named=True),
+    "hung-disk": Promise(seconds=6.0, pause_s=HUNG_DISK_S),
+    "slow-reads": replace(_HARMLESS, seconds=6.0, pause_s=math.inf),
     "dead-link-in": _OF_A_LINK,
     "dead-link-out": _OF_A_LINK,
     "blocked-link-in": _OF_A_LINK,
@@ -77,6 +80,9 @@ PROMISES: Final = {
     "lost-regions": replace(_HARMLESS, seconds=6.0, pause_s=3.0),
 }
 """By the name of the fault in `GrayFault`."""
+OF_READS: Final = ("hung-disk", "slow-reads")
+"""The faults that need more data than memory."""
+MEMORY_BYTES: Final = 100_000
 NODES: Final = (*[3] * 12, 4, 4, 4, 5, 5, 6, 7)
 REGIONS: Final = ("eu eu eu us", "eu eu eu us us", "eu eu eu us asia")
 SPLIT_REGIONS: Final = ("eu eu eu us us", "eu eu eu us us", "eu eu eu us us us")
@@ -91,6 +97,8 @@ def gray_scenario(fault: str, *, is_strict: bool = True, **fields: Any) -> Scena
     if fault in {"silent-death", "stalled-sync"}:
         directives["appendfsync"] = "always"
     scenario = Scenario(seed=1, gray=fault, faults=(fault,), directives=directives, linearizable=1, look_s=0.02)
+    if fault in OF_READS:
+        scenario = replace(scenario.configured({"maxmemory": str(MEMORY_BYTES)}), memtable_bytes=MEMORY_BYTES // 4)
     return replace(scenario, **fields)
 
 
