@@ -95,7 +95,9 @@ def test_sealed_shards_get_no_ballot_that_could_be_above_those_of_the_next_shard
         scene.node(index).coordinator.writes.seal(frozenset([0]))
     scene.process(leader).kill()
     scene.run(6.0)
-    assert isinstance(scene.ask(others[0], "GET k0")[0], Exception)
+    reader = scene.send(others[0], "GET k0")
+    scene.wait_until(lambda: not reader.waiting)
+    assert isinstance(reader.replies[0], Exception)
     assert {scene.node(index).local.acceptor.ballot(DATABASES) for index in others} == {ballot}
     for index in others:
         scene.node(index).coordinator.writes.seal(frozenset())
