@@ -40,6 +40,7 @@ from respkv.node.turns import (
     Departures,
     FlushedRoots,
     Loaded,
+    LoadProgress,
     LogDurable,
     Pressure,
     Saved,
@@ -63,6 +64,9 @@ FlushedDeletion = dict[range, tuple[bytes, list[range]]]
 
 LOAD_THREADS: Final = 2
 KEYS_PER_LOAD: Final = 256
+KEYS_PER_READ: Final = 64
+PROGRESS_S: Final = 0.1
+"""A load that takes longer reports its progress after each read, so that a slow disk does not count as hung."""
 SCAN_BYTES_MAX: Final = 4 << 20
 """A scan returns fewer rows than requested once they have this size."""
 STALL_PAUSE_S: Final = 0.01
@@ -469,8 +473,11 @@ class Disk:
             loads.append(load)
             keys += load[1]
         records: list[bytes | None] = []
-        for start in range(0, len(keys), KEYS_PER_LOAD):
-            records += self._tables.get_many(keys[start : start + KEYS_PER_LOAD])
+        slow_at = time.monotonic() + PROGRESS_S
+        for start in range(0, len(keys), KEYS_PER_READ):
+            if start and time.monotonic() >= slow_at:
+                self._report(LoadProgress([token for token, _ in loads]))
+            records += self._tables.get_many(keys[start : start + KEYS_PER_READ])
         start = 0
         for token, asked in loads:
             self._report(Loaded(token, records[start : start + len(asked)]))

@@ -16,8 +16,18 @@ import trio.testing
 from xxhash import xxh64_intdigest
 
 from respkv.errors import DamageError, StorageError
-from respkv.node.turns import Arrival, Departures, Loaded, LogDurable, Pressure, Saved, Scanned, WrittenOut
-from respkv.server.disk import KEYS_PER_LOAD, STALL_PAUSE_S, Disk
+from respkv.node.turns import (
+    Arrival,
+    Departures,
+    Loaded,
+    LoadProgress,
+    LogDurable,
+    Pressure,
+    Saved,
+    Scanned,
+    WrittenOut,
+)
+from respkv.server.disk import KEYS_PER_LOAD, KEYS_PER_READ, STALL_PAUSE_S, Disk
 from respkv.storage.disk.directory import DataDirectory, state_path
 from respkv.storage.disk.files import read_checked
 from respkv.storage.disk.log import CommitLog
@@ -130,6 +140,14 @@ async def test_many_turns_share_a_sync(tmp_path: Path) -> None:
         told = [arrival.turn_number for arrival in run.inbox.of(LogDurable)]
         assert told == sorted(told)
         assert len(told) < 100
+
+
+async def test_a_slow_load_reports_its_progress(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("respkv.server.disk.PROGRESS_S", 0.0)
+    async with running(tmp_path) as run:
+        run.obey(loads=[(7, [(1, b"%d" % number) for number in range(3 * KEYS_PER_READ)])])
+        await run.inbox.wait_for(Loaded)
+        assert run.inbox.of(LoadProgress) == [LoadProgress([7])] * 2
 
 
 async def test_keys_are_loaded_in_the_requested_order(tmp_path: Path) -> None:
