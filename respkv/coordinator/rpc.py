@@ -16,6 +16,7 @@ from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.coordinator.request_stats import RequestStats
 from respkv.errors import Outcome, OverloadedError, PeerProtocolError, QuorumTimeoutError, RpcFailedError
 from respkv.ids import NodeId
+from respkv.storage.load_queue import DISK_OVERLOADED
 from respkv.transport import codec, frames
 from respkv.transport.rpc_methods import NOTHING, SHORT_45, RpcMethod, packed
 from respkv.transport.steps import Rpc, RpcRequest
@@ -30,6 +31,8 @@ TIMED_OUT: Final = LEADER_TIMED_OUT.reply()
 TOO_LATE: Final = QuorumTimeoutError(
     "the command was on its way for too long", outcome=Outcome.PRIMARY_DID_NOTHING
 ).reply()
+DISK_BUSY: Final = OverloadedError(DISK_OVERLOADED, outcome=Outcome.NOTHING_DONE).reply()
+"""The answer of a node whose load queue is full. Its disk may hang."""
 WAITS: Final = RpcMethod("waits", argument=NOTHING, answer=packed(list[int]))
 """The answer has the sequences of the RPCs to the caller for which a node still waits."""
 HURRY_TIMEOUTS: Final = 0.2

@@ -11,6 +11,7 @@ not sent while the leader is suspected to be down: soon the leader is heard agai
 Rule 3: A node that does not lead the key, as it sees the cluster, passes a command on once.
 Rule 4: A node that starts does not wait for other regions. So commands of linearizable databases wait for them here.
 Rule 5: No command or step of a stale client starts (see `node.clients.gaps`), except one that ends a reservation.
+Nor is a command that was held or has failed sent for a client that has given up.
 """
 
 from __future__ import annotations
@@ -99,8 +100,8 @@ class Forwarding:
     def start(self, job: Job) -> None:
         """Run a command on the leader of its keys, which are in one partition. Raises ClientError before any effect."""
         coordinator = self._coordinator
-        if job.is_stale() and job.words[0] != RELEASE:
-            raise ClientError("the client has left", outcome=Outcome.NOTHING_DONE)
+        if job.is_stale(is_delayed=job.held_since != 0.0 or job.retried_since != 0.0) and job.words[0] != RELEASE:
+            raise NoQuorumError("the key's leader was not reached in time", outcome=Outcome.NOTHING_DONE)
         if self._held:
             # Commands that wait for their leader come first.
             self.tick()
@@ -418,8 +419,9 @@ class CommandJob(Job):
     def has_client_left(self) -> bool:
         return self._client is not None and self._client.has_left
 
-    def is_stale(self) -> bool:
-        return self._client is not None and self._client.is_stale
+    def is_stale(self, *, is_delayed: bool) -> bool:
+        client = self._client
+        return client is not None and (client.is_stale or (is_delayed and client.has_given_up))
 
     def connection_id(self) -> int:
         return 0 if self._client is None else self._client.id
@@ -525,7 +527,7 @@ class _DeputyJob(Job):
 
 def _are_stale(jobs: list[Job]) -> bool:
     """Return whether a leader should drop an RPC that has arrived late. The waits of other clients are sent again."""
-    stale_count = len([job for job in jobs if job.is_stale()])
+    stale_count = len([job for job in jobs if job.is_stale(is_delayed=True)])
     return stale_count == len(jobs) or (stale_count > 0 and jobs[0].words[0] == WAIT)
 
 

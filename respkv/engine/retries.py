@@ -25,7 +25,7 @@ from respkv.consensus.ledgers import SMALL_BYTES, WINDOW_BYTES, Numbered, replie
 from respkv.consensus.tickets import Ledger, Ticket
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.refusals import blames_cluster, denies_effect
-from respkv.coordinator.rpc import TIMED_OUT, TOO_LATE
+from respkv.coordinator.rpc import DISK_BUSY, TIMED_OUT, TOO_LATE
 from respkv.databases import is_shard, key_of_group
 from respkv.engine.effects import may_write
 from respkv.errors import ClientError, NoQuorumError, Outcome, QuorumTimeoutError
@@ -80,8 +80,8 @@ class _Attempt(Job):
     def has_client_left(self) -> bool:
         return self.job.has_client_left()
 
-    def is_stale(self) -> bool:
-        return self.job.is_stale()
+    def is_stale(self, *, is_delayed: bool) -> bool:
+        return self.job.is_stale(is_delayed=is_delayed)
 
     def deliver(self, reply: bytes) -> None:
         job = self.job
@@ -284,7 +284,8 @@ class Retries:
         return attempt.began if denies_effect(attempt.reply) else attempt.job.retried_since or self._turn.now
 
     def _is_worth_retry(self, attempt: _Attempt) -> bool:
-        if not blames_cluster(attempt.reply) or not self._may_have_leader(attempt.series):
+        is_transient = blames_cluster(attempt.reply) or attempt.reply == DISK_BUSY
+        if not is_transient or not self._may_have_leader(attempt.series):
             return False
         if not denies_effect(attempt.reply) or self._turn.now < attempt.began + self.patience_s():
             return True

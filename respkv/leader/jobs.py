@@ -221,8 +221,11 @@ class Job:
         """Return whether it comes from a client of this node that has closed its connection."""
         return False
 
-    def is_stale(self) -> bool:
-        """Return whether it must not begin, because its client may have written newer values through another node."""
+    def is_stale(self, *, is_delayed: bool) -> bool:
+        """Return whether it must not begin, because its client may have written newer values through another node.
+
+        If a failure has delayed the command, it is enough that the client has given up.
+        """
         return False
 
     def connection_id(self) -> int:
@@ -257,8 +260,8 @@ class _Call(Job):
     def is_wanted(self) -> bool:
         return self._whole.is_wanted()
 
-    def is_stale(self) -> bool:
-        return self._whole.is_stale()
+    def is_stale(self, *, is_delayed: bool) -> bool:
+        return self._whole.is_stale(is_delayed=is_delayed)
 
     def source(self) -> NodeId:
         return self._whole.source()

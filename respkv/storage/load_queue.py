@@ -32,6 +32,7 @@ KEYS_MAX: Final = 100_000
 """The queue is full when this many keys wait."""
 BYTES_MAX: Final = 64 * 1024 * 1024
 """The queue is also full when this many bytes wait."""
+DISK_OVERLOADED: Final = "too many requests wait for the disk"
 WINDOW_BYTES: Final = 8 << 20
 PIECE_BYTES = 2 << 20
 """Not `Final`, so that the simulator can change it in compiled code too."""

@@ -83,8 +83,7 @@ def test_a_command_on_a_reserved_key_fails_when_its_time_is_up() -> None:
     scene = Scene(nodes=3)
     key, _ = send_long_script(scene, node=1)
     scene.run(0.1)
-    scene.process(1).kill(power_lost=True)
-    scene.cut((0, 1), (1, 0))
+    scene.process(1).work(3.0, sends_busy=True)
     (reply,), seconds = scene.timed(0, f"INCR {key}")
     assert "TIMEOUT another command or a script has reserved the key for too long; nothing was done" in str(reply)
     assert 2.0 <= seconds < 2.2

@@ -39,7 +39,7 @@ def test_a_queue_goes_on_while_the_node_of_a_worker_hangs(*, has_offer: bool) ->
     for index in (4, 4, 2):
         workers.append(scene.send(index, f"BRPOP {key} {other} 0"))
         scene.run(0.05)
-    scene.process(4).stop(3.0)
+    scene.process(4).stop(2.0)  # After a longer pause, it would close its workers.
     scene.run(0.0 if has_offer else 1.0)
     assert scene.ask(0, f"LPUSH {key} 0") == [1]
     scene.wait_until(lambda: not workers[2].waiting, within_s=1.1 if has_offer else 0.1, step_s=0.01)

@@ -189,7 +189,8 @@ def test_a_key_expires_with_one_event_whoever_finds_it(line):
 @pytest.mark.slow_cases
 @pytest.mark.parametrize("line", ["SET k w", "EVAL return(redis.call('get','unused')) 1 old"])
 def test_a_write_that_is_not_decided_has_no_event(line):
-    world, (leader, *others) = cluster(notify_keyspace_events="EA")
+    # The write fails before the silence of the peers closes the subscriber.
+    world, (leader, *others) = cluster(notify_keyspace_events="EA", request_timeout="300")
     client = connect(world, 2, leader)
     client.ask("SET k v", "SET old v PX 20")
     heard = listen(world, leader)

@@ -6,7 +6,7 @@ import pytest
 
 from respkv.engine.retries import RETRY_S
 from respkv.node import turns
-from respkv.storage import store_loading
+from respkv.storage import load_queue, store_loading
 from tests.simulation.ballot_scene import PREFIX, BallotScene
 
 pytestmark = pytest.mark.slow
@@ -41,6 +41,16 @@ def test_commands_succeed_soon_although_a_disk_hangs(place: int, within_s: float
     ]
     scene.wait_until(lambda: not any(reader.waiting for reader in readers), within_s=within_s, step_s=0.05)
     assert [scene.end(reader)[-1] for reader in readers] == [[b"jobs", b"a"], None, 0, [1, 1], 1]
+
+
+def test_a_hung_disk_whose_queue_is_full_causes_no_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    scene = scene_on_disk()
+    leader, _, origin = scene.replicas
+    monkeypatch.setattr(load_queue, "KEYS_MAX", 10)
+    scene.process(leader).disk.stall_loads()
+    scene.send(leader, "MGET " + " ".join(f"cold{number}" for number in range(10)))
+    scene.wait_until(lambda: scene.node(leader).load_queue.is_full, within_s=0.1, step_s=0.01)
+    assert scene.call(origin, "INCR k") == 1
 
 
 def test_a_long_load_that_makes_progress_causes_no_failover() -> None:

@@ -174,17 +174,33 @@ def test_a_command_of_several_steps_ends_at_a_gap(lines):
 
 
 @pytest.mark.slow
-def test_a_client_that_gives_up_on_a_hung_disk_is_stale():
+@pytest.mark.parametrize(("waited_s", "value"), [(0.01, b"1"), (0.2, None)])
+def test_a_healthy_node_retries_unless_its_client_gave_up(waited_s, value):
+    scene = BallotScene(look_s=0.02)
+    leader, _, healthy = scene.replicas
+    scene.process(leader).kill(power_lost=True)
+    client = scene.begin(healthy, "INCR k")
+    scene.run(waited_s)
+    hang_up(client)
+    scene.run(2.0)
+    assert scene.call(healthy, "GET k") == value
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("waited_s", [0.5, 5.0])
+def test_a_client_that_gives_up_on_a_hung_disk_is_stale(waited_s):
+    """It hangs up before the verdict, or after it."""
     scene = Scene(directives={"maxmemory": "2000"}, memtable_bytes=1 << 9, look_s=0.02)
     for number in range(80):
         assert scene.ask(0, f"SET k{number} first") == [b"OK"]
     scene.run(2.0)
     scene.process(0).disk.stall_loads()
     client = scene.send(0, "MGET " + " ".join(f"k{number}" for number in range(20)), "SET k0 old")
-    scene.run(6.0)
+    scene.run(waited_s)
     assert len(client.waiting) == 2
     hang_up(client)
     assert scene.ask(1, "SET k0 new") == [b"OK"]
+    scene.run(4.0)
     scene.process(0).disk.resume_loads()
     scene.run(1.0)
     assert scene.ask(1, "GET k0") == [b"new"]

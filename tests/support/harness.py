@@ -36,6 +36,7 @@ from tests.support.addresses import address_at
 
 EPOCH_MS = 1_700_000_000_000
 TURNS_MAX = 20_000
+REDIAL_S = 1.0
 SYNC_S = 0.001
 READ_S_MAX = 0.005
 CLIENT_WAIT_S = 30.0
@@ -58,6 +59,8 @@ class Process:
         self.arrivals: list[turns.Arrival] = []
         self.wake_at = world.now
         self.is_alive = True
+        self.dials_at: dict[Process, float] = {}
+        """When it next finds that a crashed peer refuses connections."""
         self.stopped: int | None = None
         self.scans_total = 0
         self.freezes_total = 0
@@ -92,6 +95,10 @@ class Process:
     def turn(self, *, is_background: bool = False) -> None:
         """Run one turn, and carry out what the node asks for."""
         arrivals, self.arrivals = self.arrivals, []
+        self.dials_at = {peer: due for peer, due in self.dials_at.items() if not peer.is_alive}
+        for peer in [peer for peer, due in self.dials_at.items() if due <= self.world.now]:
+            self.dials_at[peer] = self.world.now + REDIAL_S
+            arrivals.append(turns.PeerClosed(peer.address.node, "refused"))
         run = self.node.background_turn if is_background else self.node.turn
         out = run(self.world.now, self.world.wall_ms + self.skew_ms, arrivals)
         self.wake_at = self.node.wake_at()
@@ -307,6 +314,7 @@ class World:
         process.arrivals.clear()
         for other, each in enumerate(self.processes):
             if each.is_alive:
+                each.dials_at[process] = self.now + REDIAL_S
                 self.arrive(
                     other,
                     turns.PeerClosed(process.address.node, "reset"),

@@ -23,7 +23,7 @@ from respkv.datatypes.elements.names import CURSOR_BITS
 from respkv.engine.context import Request
 from respkv.engine.declare import at_leader, command
 from respkv.engine.plans.cross_partition import lead_or_raise
-from respkv.errors import ClientError, OverloadedError, error_from
+from respkv.errors import ClientError, Outcome, OverloadedError, QuorumTimeoutError, error_from
 from respkv.leader.internal_names import BARRIER
 from respkv.leader.renewals import end_totals
 from respkv.resp.writer import OK, bulk, integer
@@ -247,7 +247,7 @@ def _flush_keys(request: Request, databases: Sequence[int]) -> Steps:
 def _check_client(request: Request) -> None:
     """Deletions get their stamps only now. For a stale client, they would remove what it has written since."""
     if request.connection.is_stale:
-        raise ClientError("the client has left")
+        raise QuorumTimeoutError("this node was cut off during the flush", outcome=Outcome.MAY_HAVE_TAKEN_EFFECT)
 
 
 def _empty_linearizable(request: Request, databases: Sequence[int]) -> Generator[Step, Any, Sequence[int]]:

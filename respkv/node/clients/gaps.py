@@ -10,15 +10,15 @@ Rule 2: After a long time without a turn, or without a frame from any peer, ever
 A proxy or a lost packet can hide a hang-up.
 Rule 3: Rule 2 needs peers that may have replaced this node. So it does not apply with fewer than three nodes, while a
 peer refuses connections, or to a long turn that sends heartbeats.
-Rule 4: A stale client is closed before the turn handles any arrival. None of its commands begins or is retried.
-Rule 5: A hung disk holds commands back without a gap. So while this node is unfit to lead, a client is also stale if it
-hangs up after a long wait.
+Rule 4: A stale client is closed before the turn handles any arrival. None of its commands begins or is retried. A node
+that is only cut off first sends the replies to those that have begun, so that a missing quorum is still reported.
+Rule 5: A hung disk holds commands back without a gap. So while this node is unfit to lead, rule 1 applies at any time.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from respkv.cluster.detector import BUSY_MAX_S
@@ -101,42 +101,61 @@ class Gaps:
         self, out: turns.Departures, arrivals: Sequence[turns.Arrival], *, gap_s: float
     ) -> list[turns.Arrival]:
         """Close the stale clients, and return the arrivals without the openings of those that are new."""
-        is_long, closed_before = self._long_gap_at == self._turn.now, len(out.closes)
+        is_long, clients = self._long_gap_at == self._turn.now, self._admission.clients
         hang_ups = {each.client_id: each for each in arrivals if isinstance(each, turns.ClientHungUp)}
-        gave_up = {client_id for client_id, each in hang_ups.items() if _has_waited(each, gap_s=gap_s)}
-        for session in list(self._admission.clients.values()):
-            if session.id in gave_up or (is_long and not self._outlasts_long_gap(session)):
-                session.is_stale = True
-            elif session.id in hang_ups:
-                self._admission.hung_up(session.id)
+        gave_up = {client_id for client_id, each in hang_ups.items() if _has_waited(each, within_s=gap_s)}
         for client, _ in self._client_writes.running.values():
-            if is_long and client.id not in self._admission.clients:
+            if is_long and client.id not in clients:
                 client.is_stale = True  # It was closed before the gap, but its write could still be retried.
-        for session in [each for each in self._admission.clients.values() if each.is_stale]:
-            self._admission.close(out, session.id)
+        stale: list[Session] = []
+        for session in clients.values():
+            if session.id in gave_up or (is_long and not self._outlasts_long_gap(session)):
+                # All are marked before the first is closed, because that can start the held commands of others.
+                session.is_stale = True
+                stale.append(session)
+            elif session.id in hang_ups:
+                session.has_hung_up = True
+        for session in stale:
+            self._close(session, after_replies=gap_s < GAP_S)
+        count = len(stale)
         kept: list[turns.Arrival] = []
         for arrival in arrivals:
             if not isinstance(arrival, turns.ClientOpened):
                 kept.append(arrival)
             elif is_long or arrival.client_id in gave_up:
                 out.closes.append(arrival.client_id)
+                count += 1
             else:
                 kept.append(arrival)
                 if arrival.client_id in hang_ups:
                     kept.append(hang_ups[arrival.client_id])  # Before its commands, so that nothing is popped for it.
-        self._report(len(out.closes) - closed_before, is_long=is_long)
+        self._report(count, is_long=is_long)
         return kept
 
-    def close_if_given_up(self, out: turns.Departures, client_id: int) -> None:
-        """Close a client that has just hung up, if it has waited for long at a node that was replaced (rule 5)."""
-        session, context = self._admission.clients.get(client_id), self._context
-        if session is None or context.me not in context.coordinator.table.unfit:
+    def _close(self, session: Session, *, after_replies: bool) -> None:
+        session.is_stale = True
+        if after_replies and session.pending and session.unblock is None:
+            session.backlog.clear()
+            session.begin_closing()
+        else:
+            self._context.close_client(session.id)
+
+    def on_hang_up(self, hang_up: turns.ClientHungUp) -> None:
+        """Note that nothing may be popped for a client any more, and whether it has given up on its commands."""
+        session = self._admission.clients.get(hang_up.client_id)
+        if session is None or session.has_hung_up:
             return
-        waited_s = self._turn.now - max(session.last_active, self._turn.woke_at)
-        if (session.pending or session.backlog) and waited_s >= self._long_pause_s:
-            session.is_stale = True
-            context.statistics.stale_closes_total += 1
-            self._admission.close(out, client_id)
+        session.has_hung_up = True
+        if (session.pending or session.backlog) and _has_waited(hang_up, within_s=self._turn.now - session.last_active):
+            session.has_given_up = True
+            self.close_given_up([session])
+
+    def close_given_up(self, sessions: Iterable[Session]) -> None:
+        """Close those of some clients that have given up, if this node is unfit (rule 5)."""
+        if self._context.me in self._context.coordinator.table.unfit:
+            for session in [each for each in sessions if each.has_given_up]:
+                self._close(session, after_replies=False)
+                self._context.statistics.stale_closes_total += 1
 
     def is_from_before(self, opened: turns.ClientOpened) -> bool:
         """Return whether the TLS handshake of a new client began before the last long gap ended."""
@@ -159,6 +178,6 @@ class Gaps:
             self._turn.events.append(("notice", f"closed {count} client(s) and dropped their commands: {cause}"))
 
 
-def _has_waited(hang_up: turns.ClientHungUp, *, gap_s: float) -> bool:
-    """Only the part of the wait counts that lies within the gap."""
-    return min(hang_up.sent_ago_s, gap_s) - hang_up.closed_ago_s >= WAITED_S
+def _has_waited(hang_up: turns.ClientHungUp, *, within_s: float) -> bool:
+    """Return whether a client has waited before it hung up. Only the last `within_s` count."""
+    return min(hang_up.sent_ago_s, within_s) - hang_up.closed_ago_s >= WAITED_S

@@ -132,8 +132,8 @@ class _Together(CommandJob):
     def has_client_left(self) -> bool:
         return self.jobs[0].has_client_left()
 
-    def is_stale(self) -> bool:
-        return self.jobs[0].is_stale()
+    def is_stale(self, *, is_delayed: bool) -> bool:
+        return self.jobs[0].is_stale(is_delayed=is_delayed)
 
     def connection_id(self) -> int:
         return self.jobs[0].connection_id()

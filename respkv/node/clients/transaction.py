@@ -10,6 +10,7 @@ from collections.abc import Callable
 from respkv.coordinator.batches import LONG_VALUE_BYTES
 from respkv.engine.client import Client
 from respkv.engine.plans.transaction import TOO_LONG, with_stored_names
+from respkv.engine.retries import SILENT_LEADER
 from respkv.engine.spec import Command, Queued
 from respkv.engine.table import find_with_subcommand
 from respkv.errors import Outcome, OverloadedError
@@ -64,12 +65,14 @@ class Transaction(Session):
                 # A SELECT may have ended since, or the consistency of the database has changed.
                 self.prefix = self.subject.prefix
                 self.update_fast_path()
-            is_skipped = self.subject.is_stale or (
+            is_skipped = (
                 self._left_bytes < 0
                 and (command := find_with_subcommand(words)) is not None
                 and "readonly" in command.flags
             )
-            if not is_skipped and not super().run([words]):
+            if self.subject.is_stale:
+                self.reply(SILENT_LEADER.reply())
+            elif not is_skipped and not super().run([words]):
                 break
             begun += 1
             self._collect()

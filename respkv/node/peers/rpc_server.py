@@ -6,13 +6,12 @@ from collections import deque
 
 from respkv.cluster.state import SPREAD_CONFIG
 from respkv.coordinator.operations import Operations
-from respkv.coordinator.rpc import WAITS
+from respkv.coordinator.rpc import DISK_BUSY, WAITS
 from respkv.engine.forwarded import COMMANDS
-from respkv.errors import ClientError, Outcome, OverloadedError, PeerProtocolError
+from respkv.errors import ClientError, PeerProtocolError
 from respkv.leader.summaries import SUMMARIES
 from respkv.metrics import NodeStatistics
 from respkv.node.clients.command_stats import CommandStats
-from respkv.node.clients.dispatch import DISK_OVERLOADED
 from respkv.node.membership.positions import POSITION
 from respkv.node.peers.late_calls import LateCalls
 from respkv.node.peers.lost_answers import ANSWERED, LostAnswers
@@ -82,7 +81,7 @@ class RpcServer:
     def _begin(self, request: RpcRequest) -> None:
         load_queue = self._coordinator.load_queue
         if load_queue.is_full:
-            request.answer(OverloadedError(DISK_OVERLOADED, outcome=Outcome.NOTHING_DONE).reply())
+            request.answer(DISK_BUSY)
         else:
             load_queue.behind_all(lambda: self._handle(request))
 

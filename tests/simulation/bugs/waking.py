@@ -48,12 +48,18 @@ def old_handshake_opens_a_client() -> list[Patch]:
 
 @bug("backlog outlasts a hung disk")
 def backlog_outlasts_a_hung_disk() -> list[Patch]:
-    return [(Gaps, "close_if_given_up", lambda self, out, client_id: None)]
+    return [(Gaps, "close_given_up", lambda self, sessions: None)]
 
 
 @bug("stale command is retried")
 def stale_command_is_retried() -> list[Patch]:
-    return [(CommandJob, "is_stale", lambda self: False)]
+    return [(CommandJob, "is_stale", lambda self, is_delayed: False)]
+
+
+@bug("given-up command is retried")
+def given_up_command_is_retried() -> list[Patch]:
+    is_stale = CommandJob.is_stale
+    return [(CommandJob, "is_stale", lambda self, is_delayed: is_stale(self, is_delayed=False))]
 
 
 @bug("stale wait is confirmed")
