@@ -91,6 +91,13 @@ def _has_failed(job: Job) -> bool:
     return job.reply.startswith(b"-")
 
 
+def _origin(job: Job) -> NodeId:
+    """Return the node of a command's client, or "" if that is this node or unknown."""
+    if job.source() and job.numbered is not None:
+        return job.numbered.ticket.origin
+    return job.source() if job.hops_count == 1 else ""
+
+
 class BlockedCommands:
     """The commands that wait at this node."""
 
@@ -140,7 +147,7 @@ class BlockedCommands:
         self._unclaimed: dict[bytes, Job] = {}
         """The long scripts whose reservations have not been claimed, by token."""
         self._script_nodes: dict[bytes, NodeId] = {}
-        """By token, the node that runs each claimed long script. Known only if the claim was not forwarded."""
+        """By token, the node that runs each claimed long script, if it is known."""
         self._offered: set[bytes] = set()
         """The tokens of the reservations that are offers."""
         self._unresponsive: frozenset[NodeId] = frozenset()
@@ -436,8 +443,8 @@ class BlockedCommands:
         elif job.words[0] == ISOLATE:
             token = job.words[-3]
             self._unclaimed.pop(token, None)
-            if job.hops_count == 1 and token in self._reservations.reserved.get(job.keys[0], {}):
-                self._script_nodes[token] = job.source()
+            if _origin(job) and token in self._reservations.reserved.get(job.keys[0], {}):
+                self._script_nodes[token] = _origin(job)
 
     def after_deputy(self, jobs: list[Job]) -> list[Job]:
         """Handle commands that another replica (the deputy) has run while this leader was catching up.
@@ -604,7 +611,7 @@ class BlockedCommands:
 
     def _orphaned_scripts(self) -> dict[bytes, NodeId]:
         """Return the tokens of the long scripts whose nodes are unresponsive, each with its node (rule 10)."""
-        nodes = {token: job.source() for token, job in self._unclaimed.items()} | self._script_nodes
+        nodes = {token: _origin(job) for token, job in self._unclaimed.items()} | self._script_nodes
         return {token: node for token, node in nodes.items() if node in self._unresponsive}
 
     def expire(self) -> None:
@@ -620,7 +627,7 @@ class BlockedCommands:
             if not _has_failed(script):
                 self._fail_held([job for job in self._held if job.source() == script.source()])
         for token, node in self._orphaned_scripts().items():
-            self._fail_held([job for job in self._held if job.source() == node])
+            self._fail_held([job for job in self._held if _origin(job) == node])
             freed.update(self._release_token(token))
         if self._held_due <= now:
             self._fail_held([job for job in self._held if job.write_by <= now])

@@ -83,11 +83,14 @@ def test_neither_a_busy_queue_nor_another_key_needs_a_check():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_claimed", [False, True])
-def test_a_long_script_at_a_hung_node_frees_the_database_at_the_verdict(is_claimed):
+@pytest.mark.parametrize("is_passed_on", [False, True])
+def test_a_long_script_at_a_hung_node_frees_the_database_at_the_verdict(is_claimed, is_passed_on):
     scene = BallotScene(look_s=0.02)
     leader, healthy, hung = scene.replicas
     scene.node(leader).scripts.clock = ticking_clock()
-    claim, script = scene.trap(lambda message: ISOLATE in message.body), scene.begin(hung)
+    if is_passed_on:
+        scene.follow(healthy, hung)
+    claim, script = scene.trap(lambda message: message.target == leader and ISOLATE in message.body), scene.begin(hung)
     script.send([[b"EVAL", LONG_INCR, b"1", b"k"]])
     scene.wait_until(lambda: claim.caught, step_s=0.01)
     scene.process(hung).stop(2.0)

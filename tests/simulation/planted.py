@@ -183,7 +183,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "given-up command is retried": partial(test_gaps.test_a_healthy_node_retries_unless_its_client_gave_up, 0.2, None),
     "hang-up is ignored": partial(test_gaps.test_only_stale_commands_are_dropped, "pause", 1.5, 3),
     "hung script keeps its reservation": partial(
-        followers.test_a_long_script_at_a_hung_node_frees_the_database_at_the_verdict, True
+        followers.test_a_long_script_at_a_hung_node_frees_the_database_at_the_verdict, True, False
     ),
     "lone node keeps Sentinel clients": test_gaps.test_a_lone_node_closes_standalone_clients_after_an_error,
     "long turn closes all": partial(test_gaps.test_only_stale_commands_are_dropped, "long-turn", 6.0, 3),
