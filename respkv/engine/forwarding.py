@@ -358,7 +358,7 @@ class Forwarding:
             if words[0] == WAIT:
                 if not place:
                     open_places.update(range(len(commands)))
-                    self._executor.waits.note_heard(request.source, request.came_at)
+                self._executor.waits.note_heard(job.waiting_node(), request.came_at)
                 job.open_places = open_places
             if forwarded_version is not None:
                 job.sender, job.sender_version = sender, forwarded_version
@@ -479,6 +479,11 @@ class _PassedJob(CommandJob):
         return self.request.source in self.forwarding.live.links
 
     def source(self) -> NodeId:
+        return self.request.source
+
+    def waiting_node(self) -> NodeId:
+        if self.numbered is not None and self.numbered.ticket.origin in self.forwarding.live.links:
+            return self.numbered.ticket.origin
         return self.request.source
 
 

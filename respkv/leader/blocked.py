@@ -507,16 +507,16 @@ class BlockedCommands:
             return NO_ITEMS
         waits = [each for each in self._waits.all_on(list(filled)) if not each.is_away]
         waits += [Waiter(job, decode_wait(job.words[1])) for job in new if not filled.isdisjoint(job.keys)]
-        return sorted({each.job.source() for each in waits if self._needs_check(each, since=since)})
+        return sorted({each.job.waiting_node() for each in waits if self._needs_check(each, since=since)})
 
     def _needs_check(self, waiting: Waiter, *, since: float) -> bool:
         """Return whether a wait would take something for good, for a node that was not heard since some time."""
         job, takes = waiting.job, waiting.wait.kind != STREAM or waiting.group is not None
-        return takes and is_linearizable(job.keys[0]) and self._heard_at.get(job.source(), math.inf) < since
+        return takes and is_linearizable(job.keys[0]) and self._heard_at.get(job.waiting_node(), math.inf) < since
 
     def send_back_linearizable(self, nodes: set[NodeId]) -> None:
         """End the waits that these nodes have in linearizable databases."""
-        listed = [each for each in self._waits if not each.is_away and each.job.source() in nodes]
+        listed = [each for each in self._waits if not each.is_away and each.job.waiting_node() in nodes]
         self._send_back([each for each in listed if is_linearizable(each.job.keys[0])])
 
     def _send_back(self, waits: list[Waiter]) -> None:

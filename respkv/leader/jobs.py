@@ -240,6 +240,10 @@ class Job:
         """Return the node that has sent the command here, or "" if it comes from this node."""
         return ""
 
+    def waiting_node(self) -> NodeId:
+        """Return the node of the command's client if that is known and has a link, and otherwise `source`."""
+        return self.source()
+
 
 class _Call(Job):
     """One call of a job that was split."""

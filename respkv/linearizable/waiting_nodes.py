@@ -43,7 +43,7 @@ def check_nodes(
     waits.send_back_linearizable(silent)
     kept = []
     for job in batch.jobs:
-        if job.words[0] == WAIT and job.source() in silent:
+        if job.words[0] == WAIT and job.waiting_node() in silent:
             job.reply = ELSEWHERE
             job.finish()
         else:

@@ -38,6 +38,16 @@ def test_no_job_is_popped_for_a_hung_node(push):
 
 
 @pytest.mark.slow
+def test_no_job_is_popped_for_a_hung_node_whose_wait_was_passed_on():
+    scene = BallotScene()
+    leader, healthy, hung = scene.replicas
+    scene.follow(healthy, hung)
+    block(scene, hung, "BLPOP k 0")
+    scene.process(hung).stop(9.0)
+    assert scene.end(scene.begin(leader, "RPUSH k a", "LLEN k")) == [1, 1]
+
+
+@pytest.mark.slow
 def test_no_entry_is_delivered_to_a_consumer_at_a_hung_node():
     scene = BallotScene()
     leader, _, hung = scene.replicas
