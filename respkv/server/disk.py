@@ -65,8 +65,10 @@ FlushedDeletion = dict[range, tuple[bytes, list[range]]]
 LOAD_THREADS: Final = 2
 KEYS_PER_LOAD: Final = 256
 KEYS_PER_READ: Final = 64
+KEYS_PER_SLOW_READ: Final = 8
 PROGRESS_S: Final = 0.1
-"""A load that takes longer reports its progress after each read, so that a slow disk does not count as hung."""
+"""A load begins with a short read. Once it has taken this long, all its reads are short, and it reports its progress
+after each. So a slow disk does not count as hung."""
 SCAN_BYTES_MAX: Final = 4 << 20
 """A scan returns fewer rows than requested once they have this size."""
 STALL_PAUSE_S: Final = 0.01
@@ -474,10 +476,12 @@ class Disk:
             keys += load[1]
         records: list[bytes | None] = []
         slow_at = time.monotonic() + PROGRESS_S
-        for start in range(0, len(keys), KEYS_PER_READ):
-            if start and time.monotonic() >= slow_at:
+        while (start := len(records)) < len(keys):
+            is_slow = start > 0 and time.monotonic() >= slow_at
+            if is_slow:
                 self._report(LoadProgress([token for token, _ in loads]))
-            records += self._tables.get_many(keys[start : start + KEYS_PER_READ])
+            count = KEYS_PER_SLOW_READ if is_slow or not start else KEYS_PER_READ
+            records += self._tables.get_many(keys[start : start + count])
         start = 0
         for token, asked in loads:
             self._report(Loaded(token, records[start : start + len(asked)]))

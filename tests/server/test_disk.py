@@ -27,7 +27,7 @@ from respkv.node.turns import (
     Scanned,
     WrittenOut,
 )
-from respkv.server.disk import KEYS_PER_LOAD, KEYS_PER_READ, STALL_PAUSE_S, Disk
+from respkv.server.disk import KEYS_PER_LOAD, KEYS_PER_SLOW_READ, STALL_PAUSE_S, Disk
 from respkv.storage.disk.directory import DataDirectory, state_path
 from respkv.storage.disk.files import read_checked
 from respkv.storage.disk.log import CommitLog
@@ -145,7 +145,7 @@ async def test_many_turns_share_a_sync(tmp_path: Path) -> None:
 async def test_a_slow_load_reports_its_progress(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("respkv.server.disk.PROGRESS_S", 0.0)
     async with running(tmp_path) as run:
-        run.obey(loads=[(7, [(1, b"%d" % number) for number in range(3 * KEYS_PER_READ)])])
+        run.obey(loads=[(7, [(1, b"%d" % number) for number in range(3 * KEYS_PER_SLOW_READ)])])
         await run.inbox.wait_for(Loaded)
         assert run.inbox.of(LoadProgress) == [LoadProgress([7])] * 2
 
