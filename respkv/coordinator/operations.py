@@ -19,7 +19,7 @@ from respkv.config.quorums import Quorums
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.refusals import after_effect
 from respkv.coordinator.rpc import RpcClient
-from respkv.errors import ClientError
+from respkv.errors import ClientError, Outcome, QuorumTimeoutError
 from respkv.resp.writer import INTERNAL_ERROR
 from respkv.transport.steps import Lead, Pause, Read, Rest, Result, Rpc, RpcRequest, Step, Steps, Until, Write
 
@@ -193,6 +193,10 @@ class Operation:
                 self.client.last = batches
 
     def _write(self, gathering: _Gathering, pairs: list[tuple[bytes, bytes]]) -> None:
+        if self.client is not None and self.client.is_stale:
+            # It has waited for the disk. Restamping would let it win over what its client has written since.
+            gathering.failed(QuorumTimeoutError("the write has waited for too long", outcome=Outcome.NOTHING_DONE))
+            return
         try:
             batches = self._runner.coordinator.writes.write(gathering, pairs, self.quorum)
         except ClientError as error:

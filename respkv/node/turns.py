@@ -57,9 +57,11 @@ class ClientHungUp:
     """A client has closed its end of the connection. Some of its input may not have reached the node yet."""
 
     client_id: int
-    sent_ago_s: float
+    active_ago_s: float
     closed_ago_s: float
-    """How long ago its last command and its hang-up reached this machine."""
+    """How long ago it last sent a command or received a reply, and how long ago it hung up."""
+    is_exact: bool = True
+    """False if the kernel does not know one of these times. They are then as far apart as they can have been."""
 
 
 @dataclass(slots=True)

@@ -1,7 +1,6 @@
 """Finds out from the kernel when a client sent its last byte, and when it closed its connection.
 
-`node.clients.gaps` decides from that whether the client had given up. Where a time is unknown, the longest possible
-wait is reported: dropping a write that was never acknowledged is better than undoing one that was.
+`node.clients.gaps` decides from that whether the client had given up.
 """
 
 from __future__ import annotations
@@ -16,23 +15,31 @@ import termios
 from respkv.node.turns import ClientHungUp
 from respkv.server.tls import TlsSocket
 
-_LAST_RECEIVED = struct.Struct("52xII")
-"""`tcpi_last_data_recv` and `tcpi_last_ack_recv` of Linux's `struct tcp_info`: ages in milliseconds."""
+_TCP_INFO = struct.Struct("B43xI4xII8xI")
+"""Of Linux's `struct tcp_info`: the state, the ages in milliseconds of the last data sent, the last data received and
+the last acknowledgement received, and the round trip in microseconds."""
+_CLOSE_WAIT = 8
+"""The state after a FIN, as long as no reset has followed it."""
 
 
 def read_hang_up(client_id: int, connection: socket.socket, *, was_reset: bool) -> ClientHungUp:
     """Describe a connection that its client has closed. `was_reset` tells whether a call has failed for that reason."""
     if connection.family == socket.AF_UNIX:
         # It has no times at all, and is the usual way of scripts that send and close at once.
-        return ClientHungUp(client_id, sent_ago_s=0.0, closed_ago_s=0.0)
-    # The segment with the FIN counts as an acknowledgement. A reset does not.
-    sent_ms, closed_ms = _LAST_RECEIVED.unpack(
-        connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_RECEIVED.size)
-    )
+        return ClientHungUp(client_id, active_ago_s=0.0, closed_ago_s=0.0)
+    info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+    state, replied_ms, received_ms, acknowledged_ms, round_trip_us = _TCP_INFO.unpack(info)
+    has_alert = _may_end_with_alert(connection)
+    active_ago_s = math.inf if has_alert else received_ms / 1000
     if was_reset or connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == errno.ECONNRESET:
-        closed_ms = 0
-    sent_ago_s = math.inf if _may_end_with_alert(connection) else sent_ms / 1000
-    return ClientHungUp(client_id, sent_ago_s=sent_ago_s, closed_ago_s=closed_ms / 1000)
+        # The kernel does not keep the time of a reset.
+        return ClientHungUp(client_id, active_ago_s=active_ago_s, closed_ago_s=0.0, is_exact=False)
+    # The FIN is the last acknowledgement, unless a half-closed client has received replies since.
+    if state == _CLOSE_WAIT:
+        active_ago_s = min(active_ago_s, replied_ms / 1000 - round_trip_us / 1_000_000)
+    return ClientHungUp(
+        client_id, active_ago_s=active_ago_s, closed_ago_s=acknowledged_ms / 1000, is_exact=not has_alert
+    )
 
 
 def _may_end_with_alert(connection: socket.socket) -> bool:

@@ -25,6 +25,9 @@ WORK_MIN_S = 0.04
 MEASURE_INTERVAL_S = 0.01
 """Reading the CPU time is a system call. So short turns share one reading, and work is overestimated by up to this."""
 TIMER_S = 0.04
+TICKS_CLOCK = -4
+"""Linux's CPUCLOCK_PROF of the calling thread, which counts timer ticks. The exact CPU clock can include a time in
+which the whole virtual machine was paused."""
 
 
 class Heartbeats:
@@ -40,7 +43,7 @@ class Heartbeats:
         """Create it in the main thread."""
         self._send, self._clock, self._cpu_clock = send, clock, cpu_clock
         self._thread = threading.get_ident()
-        self._due = self._cpu_before_s = self._read_s = 0.0
+        self._due = self._cpu_before_s = self._read_s = self._ticks_s = 0.0
         self._is_sending = False
         self.begin_turn(clock())
 
@@ -48,6 +51,12 @@ class Heartbeats:
         """Start to measure anew. Turns within `MEASURE_INTERVAL_S` of the last call need not call this."""
         self._due = now + BUSY_INTERVAL_S
         self._cpu_before_s, self._read_s = self._cpu_clock(), 0.0
+        self._ticks_s = time.clock_gettime(TICKS_CLOCK)
+
+    def take_cpu_s(self) -> float:
+        """Return the CPU time of the main thread since the last call, or since the turn began."""
+        before_s, self._ticks_s = self._ticks_s, time.clock_gettime(TICKS_CLOCK)
+        return self._ticks_s - before_s
 
     def beat(self, _count: int = 0, is_announced: bool = False) -> None:  # noqa: FBT001, FBT002 - as `Pulse` calls it
         """Send a heartbeat if one is due, or if a long call is about to begin."""

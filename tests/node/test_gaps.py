@@ -11,6 +11,7 @@ from respkv.simulation.clients import Reader
 from respkv.simulation.overload import Overload
 from respkv.simulation.verdict import play
 from respkv.simulation.waking_scenario import waking_scenario
+from respkv.storage import store_loading
 from tests.simulation.ballot_scene import BallotScene
 from tests.simulation.scene import Scene, both_ways
 
@@ -187,23 +188,52 @@ def test_a_healthy_node_retries_unless_its_client_gave_up(waited_s, value):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("waited_s", [0.5, 5.0])
-def test_a_client_that_gives_up_on_a_hung_disk_is_stale(waited_s):
-    """It hangs up before the verdict, or after it."""
+@pytest.mark.parametrize(("waited_s", "is_seen"), [(0.5, True), (1.2, True), (3.5, False)])
+def test_a_client_that_gives_up_on_a_hung_disk_is_stale(waited_s, is_seen):
+    """It hangs up before the verdict, or after it, or behind a proxy."""
     scene = Scene(directives={"maxmemory": "2000"}, memtable_bytes=1 << 9, look_s=0.02)
     for number in range(80):
         assert scene.ask(0, f"SET k{number} first") == [b"OK"]
     scene.run(2.0)
     scene.process(0).disk.stall_loads()
-    client = scene.send(0, "MGET " + " ".join(f"k{number}" for number in range(20)), "SET k0 old")
+    cold = [number for number in range(80) if store_loading.cold(scene.node(0).store, [b"k%d" % number])]
+    first, second, third = [f"k{number}" for number in cold[:3]]
+    scene.send(0, f"GET {third}")
+    scene.run(2.0)
+    clients = [scene.send(0, f"SET {first} old"), scene.send(0, f"GET {second}", f"SET {second} old")]
     scene.run(waited_s)
-    assert len(client.waiting) == 2
-    hang_up(client)
-    assert scene.ask(1, "SET k0 new") == [b"OK"]
-    scene.run(4.0)
+    for client in clients if is_seen else ():
+        hang_up(client)
+    assert scene.ask(1, f"MSET {first} new {second} new") == [b"OK"]
+    scene.run(1.0)
     scene.process(0).disk.resume_loads()
     scene.run(1.0)
-    assert scene.ask(1, "GET k0") == [b"new"]
+    assert scene.ask(1, f"MGET {first} {second}") == [[b"new", b"new"]]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("cpu_s", "stays_open"), [(3.0, True), (0.1, False)])
+def test_a_long_call_without_heartbeats_is_told_from_a_pause_by_its_cpu_time(cpu_s, stays_open):
+    scene = new_scene()
+    idle, process = scene.send(0, "PING"), scene.process(0)
+    process.work(4.0, sends_busy=False)
+    scene.run(3.99)
+    scene.node(0).gaps.note_work(scene.world.schedule.now + process.monotonic_offset, cpu_s=cpu_s)
+    scene.run(1.0)
+    assert idle.is_open == stays_open
+
+
+@pytest.mark.slow
+def test_a_client_that_wants_no_replies_never_gives_up():
+    scene = new_scene()
+    client = scene.send(0, "CLIENT REPLY OFF")
+    scene.run(0.1)
+    scene.process(0).stop(1.0)
+    client.send([[b"SET", b"k", b"v"]])
+    scene.run(0.5)
+    hang_up(client)
+    scene.run(1.0)
+    assert scene.ask(1, "GET k") == [b"v"]
 
 
 @pytest.mark.slow

@@ -166,10 +166,11 @@ def test_a_paused_node_delays_no_client_and_declares_nobody_down(cluster: Cluste
         # A suspect is not up either, and busy nodes take longer to declare it down.
         wait_until("it is down", lambda: {node.info("respkv")["respkv_nodes_down"] for node in others} == {"1"})
         load.wait_more(300)
-        # A command that waited in its socket never gets the old value.
+        # A command that waited in its socket does not run, and a new one never gets the old value.
         wire.send(packed("GET", "k"))
         paused.signal(signal.SIGCONT)
-        reply = wire.reply()
+        assert wire.bytes_until_close() == b""
+        reply = paused.ask("GET", "k")
         assert reply == b"meanwhile" or is_error(reply, "TIMEOUT")
         cluster.wait_ready()
         load.wait_more(300)

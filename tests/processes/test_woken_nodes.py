@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import select
 import signal
 import socket
 import ssl
@@ -72,12 +73,15 @@ def test_a_short_pause_drops_only_the_commands_of_clients_that_gave_up(nodes, co
     assert nodes[0].ask("CONFIG", "SET", "request-timeout", 10_000) == b"OK"
     gave_up = {name: connect(name) for name in ("closed", "reset", "tls", "tls with alert")}
     at_once = {name: connect(name) for name in ("at once", "tls at once")}
+    # It never reads its session tickets, so closing it sends a reset.
+    new = at_once["tls new"] = connect("tls", is_accepted=False)
+    wait_until("the tickets arrive", lambda: select.select([new.socket], [], [], 0)[0])
     waiting = connect("waiting")
     with stopped(nodes[0]):
         gave_up["unaccepted"] = connect("", is_accepted=False)
         at_once["unaccepted at once"] = connect("", is_accepted=False)
         for name, wire in at_once.items():
-            wire.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)  # The command travels with the FIN.
+            wire.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, wire is not new)  # It travels with the FIN.
             wire.send(packed("SET", name, "old"))
             wire.socket.close()
         for name, wire in (*gave_up.items(), ("waiting", waiting)):

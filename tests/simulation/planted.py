@@ -165,7 +165,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "active client is stale": test_gaps.test_a_node_that_is_cut_off_closes_its_silent_clients_once,
     "actor kept after a loss": test_rare_orders.test_a_fallback_does_not_replace_a_sibling_that_it_has_handed_on,
     "actor reused": test_rare_orders.test_a_leader_that_has_lost_its_last_write_does_not_remove_it_elsewhere,
-    "backlog outlasts a hung disk": partial(test_gaps.test_a_client_that_gives_up_on_a_hung_disk_is_stale, 0.5),
+    "backlog outlasts a hung disk": partial(test_gaps.test_a_client_that_gives_up_on_a_hung_disk_is_stale, 0.5, True),
     "blind write hides an expiry": partial(
         test_shortcuts.test_a_blind_write_over_an_expired_key_ends_it_once, "SET k 2", "SET k 1 PX 20", ["expired"]
     ),
@@ -181,6 +181,10 @@ SCENES: dict[str, Callable[[], None]] = {
         test_gaps.test_a_woken_leader_drops_a_command_that_its_peer_has_given_up, True
     ),
     "given-up command is retried": partial(test_gaps.test_a_healthy_node_retries_unless_its_client_gave_up, 0.2, None),
+    "hung disk is no gap": partial(test_gaps.test_a_client_that_gives_up_on_a_hung_disk_is_stale, 3.5, False),
+    "long call closes all": partial(
+        test_gaps.test_a_long_call_without_heartbeats_is_told_from_a_pause_by_its_cpu_time, 3.0, True
+    ),
     "hang-up is ignored": partial(test_gaps.test_only_stale_commands_are_dropped, "pause", 1.5, 3),
     "hung script keeps its reservation": partial(
         followers.test_a_long_script_at_a_hung_node_frees_the_database_at_the_verdict, True, False

@@ -234,7 +234,6 @@ def _flush_keys(request: Request, databases: Sequence[int]) -> Steps:
             pieces = yield from walk.next_pieces(pending, limit=FLUSHED_PER_WRITE)
             found = [key for piece in pieces for key in piece.keys]
             if found:
-                _check_client(request)
                 yield Write([(key, request.tombstone()) for key in found])
         databases = yield from _empty_linearizable(request, databases[1:])
     if not databases:
@@ -245,7 +244,7 @@ def _flush_keys(request: Request, databases: Sequence[int]) -> Steps:
 
 
 def _check_client(request: Request) -> None:
-    """Deletions get their stamps only now. For a stale client, they would remove what it has written since."""
+    """A flush gets its stamp only now. For a stale client, it would remove what it has written since."""
     if request.connection.is_stale:
         raise QuorumTimeoutError("this node was cut off during the flush", outcome=Outcome.MAY_HAVE_TAKEN_EFFECT)
 

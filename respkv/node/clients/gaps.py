@@ -5,14 +5,16 @@ are *stale*: they would undo those writes. A peer can be asked whether it still 
 client cannot. So the length of the *gap* decides.
 
 Rule 1: After `GAP_S` without a turn, a client is stale if it has waited and then hung up. One that hangs up at once
-never meant to wait, as in `printf ... | nc`, so its commands run.
+never meant to wait, as in `printf ... | nc`, so its commands run. If it is unknown how long it has waited, it is stale
+unless these are its first commands: libraries keep their connections, and scripts do not.
 Rule 2: After a long time without a turn, or without a frame from any peer, every client that was silent too is stale.
 A proxy or a lost packet can hide a hang-up.
 Rule 3: Rule 2 needs peers that may have replaced this node. So it does not apply with fewer than three nodes, while a
-peer refuses connections, or to a long turn that sends heartbeats.
+peer refuses connections, or to a long turn that sends heartbeats or uses the CPU.
 Rule 4: A stale client is closed before the turn handles any arrival. None of its commands begins or is retried. A node
 that is only cut off first sends the replies to those that have begun, so that a missing quorum is still reported.
 Rule 5: A hung disk holds commands back without a gap. So while this node is unfit to lead, rule 1 applies at any time.
+And while its disk hangs, rule 2 applies to each client that has waited for as long.
 """
 
 from __future__ import annotations
@@ -39,6 +41,8 @@ LONG_GAP_MIN_S: Final = 2.5
 SILENT_ROUNDS_MIN: Final = 5
 """The silence of the peers is a long gap only after this many rounds of gossip."""
 NODES_MIN: Final = 3
+WORK_RATIO_MIN: Final = 0.1
+"""A turn that gets this share of a core is not paused."""
 
 
 class Gaps:
@@ -70,9 +74,17 @@ class Gaps:
 
     def note_busy(self, now: float) -> None:
         """Leave the time until a heartbeat out of a long gap (rule 3). This may interrupt a turn anywhere."""
-        worked_s = self._paused_s(now)
-        if worked_s < self._long_pause_s and now < self._turn.now + BUSY_MAX_S:
-            self._heard_at += worked_s
+        if self._paused_s(now) < self._long_pause_s:
+            self._excuse(now)
+
+    def note_work(self, now: float, *, cpu_s: float) -> None:
+        """Leave out the time since the last heartbeat if it has used the CPU. A single call of a library sends none."""
+        if GAP_S <= self._paused_s(now) <= cpu_s / WORK_RATIO_MIN:
+            self._excuse(now)
+
+    def _excuse(self, now: float) -> None:
+        if now < self._turn.now + BUSY_MAX_S:
+            self._heard_at += self._paused_s(now)
             self._busy_at = now
 
     def _paused_s(self, now: float) -> float:
@@ -103,7 +115,7 @@ class Gaps:
         """Close the stale clients, and return the arrivals without the openings of those that are new."""
         is_long, clients = self._long_gap_at == self._turn.now, self._admission.clients
         hang_ups = {each.client_id: each for each in arrivals if isinstance(each, turns.ClientHungUp)}
-        gave_up = {client_id for client_id, each in hang_ups.items() if _has_waited(each, within_s=gap_s)}
+        gave_up = {client_id for client_id, each in hang_ups.items() if self._gave_up_in_gap(each, gap_s)}
         for client, _ in self._client_writes.running.values():
             if is_long and client.id not in clients:
                 client.is_stale = True  # It was closed before the gap, but its write could still be retried.
@@ -132,6 +144,13 @@ class Gaps:
         self._report(count, is_long=is_long)
         return kept
 
+    def _gave_up_in_gap(self, hang_up: turns.ClientHungUp, gap_s: float) -> bool:
+        session = self._admission.clients.get(hang_up.client_id)
+        if session is not None and (session.has_hung_up or session.reply_mode == "off"):
+            return session.has_given_up
+        is_new = session is None or session.last_command == "NULL"
+        return (hang_up.is_exact or not is_new) and _has_waited(hang_up, within_s=gap_s)
+
     def _close(self, session: Session, *, after_replies: bool) -> None:
         session.is_stale = True
         if after_replies and session.pending and session.unblock is None:
@@ -146,7 +165,7 @@ class Gaps:
         if session is None or session.has_hung_up:
             return
         session.has_hung_up = True
-        if (session.pending or session.backlog) and _has_waited(hang_up, within_s=self._turn.now - session.last_active):
+        if _awaits_reply(session) and _has_waited(hang_up, within_s=self._turn.now - session.last_active):
             session.has_given_up = True
             self.close_given_up([session])
 
@@ -154,6 +173,16 @@ class Gaps:
         """Close those of some clients that have given up, if this node is unfit (rule 5)."""
         if self._context.me in self._context.coordinator.table.unfit:
             for session in [each for each in sessions if each.has_given_up]:
+                self._close(session, after_replies=False)
+                self._context.statistics.stale_closes_total += 1
+
+    def close_stuck(self) -> None:
+        """Close the clients that have waited for as long as a long gap. Call it while the disk hangs (rule 5)."""
+        if len(self._context.cluster.members) < NODES_MIN:
+            return
+        for session in list(self._admission.clients.values()):
+            is_old = self._turn.now - session.last_active >= self._long_pause_s
+            if is_old and _awaits_reply(session) and not (session.is_blocked or self._outlasts_long_gap(session)):
                 self._close(session, after_replies=False)
                 self._context.statistics.stale_closes_total += 1
 
@@ -178,6 +207,10 @@ class Gaps:
             self._turn.events.append(("notice", f"closed {count} client(s) and dropped their commands: {cause}"))
 
 
+def _awaits_reply(session: Session) -> bool:
+    return bool(session.pending or session.backlog) and session.reply_mode != "off"
+
+
 def _has_waited(hang_up: turns.ClientHungUp, *, within_s: float) -> bool:
     """Return whether a client has waited before it hung up. Only the last `within_s` count."""
-    return min(hang_up.sent_ago_s, within_s) - hang_up.closed_ago_s >= WAITED_S
+    return min(hang_up.active_ago_s, within_s) - hang_up.closed_ago_s >= WAITED_S

@@ -51,6 +51,11 @@ def backlog_outlasts_a_hung_disk() -> list[Patch]:
     return [(Gaps, "close_given_up", lambda self, sessions: None)]
 
 
+@bug("hung disk is no gap")
+def hung_disk_is_no_gap() -> list[Patch]:
+    return [(Gaps, "close_stuck", lambda self: None)]
+
+
 @bug("stale command is retried")
 def stale_command_is_retried() -> list[Patch]:
     return [(CommandJob, "is_stale", lambda self, is_delayed: False)]
@@ -110,6 +115,11 @@ def every_hang_up_is_stale() -> list[Patch]:
 @bug("long turn closes all")
 def long_turn_closes_all() -> list[Patch]:
     return [(Gaps, "note_busy", lambda self, now: None)]
+
+
+@bug("long call closes all")
+def long_call_closes_all() -> list[Patch]:
+    return [(gaps, "WORK_RATIO_MIN", math.inf)]
 
 
 @bug("dead peers close all")
