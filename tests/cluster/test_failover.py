@@ -10,6 +10,7 @@ from respkv.simulation.gray_scenario import EARLIER_FORMAT, OF_REGIONS, PROMISES
 from respkv.simulation.verdict import play
 from respkv.storage import store_loading
 from respkv.transport import frames
+from respkv.transport.turn import GAP_S
 from tests.simulation.scene import Scene, both_ways
 
 DELAY_S = 0.005
@@ -80,7 +81,8 @@ def test_the_complaints_of_a_node_that_is_cut_off_do_not_count():
 
 
 @pytest.mark.slow
-def test_a_former_leader_does_not_give_the_result_of_the_new_one():
+@pytest.mark.parametrize("is_repeated", [False, True])
+def test_a_former_leader_does_not_give_the_result_of_the_new_one(is_repeated):
     scene = strict_scene()
     key = scene.key_of(primary=0)
     assert scene.ask(0, f"INCR {key}") == [1]
@@ -88,6 +90,10 @@ def test_a_former_leader_does_not_give_the_result_of_the_new_one():
     former = scene.send(0, f"INCR {key}")
     # The answers to its version check arrive while it hangs.
     scene.run(DELAY_S)
+    if is_repeated:
+        # A check is repeated only after the first pause. After the second one, only the fence stops the command.
+        scene.process(0).stop(GAP_S)
+        scene.run(GAP_S + DELAY_S)
     hang_until_unfit(scene)
     assert scene.ask(1, f"INCR {key}") == [2]
     scene.process(0).go_on()

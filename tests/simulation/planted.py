@@ -513,7 +513,9 @@ SCENES: dict[str, Callable[[], None]] = {
     "broken link convicts nobody": partial(test_failover.test_healthy_nodes_serve_during_a_fault, "split-pair"),
     "cut-off node accuses": test_failover.test_the_complaints_of_a_node_that_is_cut_off_do_not_count,
     "unresponsive leader is awaited": partial(test_failover.test_healthy_nodes_serve_during_a_fault, "hang"),
-    "unfit leader is not fenced": test_failover.test_a_former_leader_does_not_give_the_result_of_the_new_one,
+    "unfit leader is not fenced": partial(
+        test_failover.test_a_former_leader_does_not_give_the_result_of_the_new_one, True
+    ),
     "verdict waits for the next round": (
         test_failover.test_a_node_tells_all_peers_of_a_verdict_in_the_turn_in_which_it_learns_of_it
     ),
