@@ -11,7 +11,7 @@ from respkv.databases import linearizable_prefix
 from respkv.errors import OverloadedError
 from respkv.leader import internal_names as names
 from respkv.leader.executor import Executor
-from tests.simulation.scene import Scene
+from tests.simulation.scene import Scene, both_ways
 
 IN_PART = "TIMEOUT a part of the command may have taken effect, and the rest has failed: "
 
@@ -123,12 +123,13 @@ def test_config_set_that_has_changed_a_consistency(monkeypatch):
 def test_a_blocked_move_whose_leader_falls_silent(newest_format):
     """A leader of 0.8.0 moves the element at once, so the client's node must not say that nothing was done."""
     directives = {"read-quorum": "quorum", "write-quorum": "quorum", "sloppy-quorum": "no"}
-    scene = Scene(nodes=3, directives=directives, first_format=newest_format, newest_format=newest_format)
+    scene = Scene(nodes=4, directives=directives, first_format=newest_format, newest_format=newest_format)
     is_moved = newest_format == 8
-    key = scene.key_of(primary=0)
+    key = scene.key_of(primary=0, without=3)
     waiting = scene.send(2, f"BLMOVE {key} {{{key}}}taken LEFT RIGHT 0")
     scene.run(0.2)
-    scene.cut((0, 2), (2, 0), (1, 2), (2, 1))
+    # The client's node keeps one peer, or it would close the client.
+    scene.cut(*both_ways(2, 0, 1), *both_ways(3, 0, 1))
     assert scene.ask(0, f"RPUSH {key} job", f"LLEN {{{key}}}taken") == [1, is_moved]
     scene.wait_until(lambda: not waiting.waiting)
     assert str(waiting.replies[0]).startswith(IN_PART * is_moved + "NOQUORUM")

@@ -108,9 +108,9 @@ def test_a_node_that_is_cut_off_cannot_bring_back_a_revoked_password() -> None:
 
 def test_the_shared_password_cannot_be_set_without_a_majority() -> None:
     scene = Scene(nodes=3)
-    assert [code(scene, index, "PING") for index in (0, LONE)] == ["PONG"] * 2  # These connections stay logged in.
     assert code(scene, 0, "ACL SETUSER default >old") == "OK"
     isolate(scene)
+    assert code(scene, LONE, "AUTH old") == "OK"
     assert code(scene, LONE, "CONFIG SET requirepass new") == "NOQUORUM"
     assert accepted(scene, "default") == ["old"] * 3
     assert code(scene, 0, "CONFIG SET requirepass new") == "OK"
@@ -119,8 +119,8 @@ def test_the_shared_password_cannot_be_set_without_a_majority() -> None:
 
 def test_a_minority_can_delete_a_user() -> None:
     scene = with_app()
-    intruder = subscriber(scene, LONE)
     isolate(scene)
+    intruder = subscriber(scene, LONE)
     (reply,) = connect(scene, LONE, address="192.0.2.1:5000").call("ACL DELUSER app")
     assert str(reply).startswith("TIMEOUT the command was carried out")
     assert (accepted(scene), intruder.is_open) == (["old", "old", ""], False)
@@ -189,8 +189,8 @@ def test_a_node_that_was_down_closes_a_revoked_login_before_it_serves_later_data
 @pytest.mark.parametrize("rules", ["<old", "off"])
 def test_a_node_that_was_cut_off_closes_a_revoked_login_before_later_messages(rules: str, *, breaks: bool) -> None:
     scene = with_app()
-    revoked, other = subscriber(scene, LONE), subscriber(scene, LONE, "AUTH default any")
     isolate(scene, breaks=breaks)
+    revoked, other = subscriber(scene, LONE), subscriber(scene, LONE, "AUTH default any")
     assert code(scene, 0, f"ACL SETUSER app {rules}") == "OK"
     scene.run(3.0)
     scene.mend(*AROUND_LONE, breaks=breaks)
@@ -204,10 +204,10 @@ def test_a_node_that_was_cut_off_closes_a_revoked_login_before_later_messages(ru
 def test_a_node_that_was_cut_off_closes_the_certificate_login_of_a_user_that_is_off() -> None:
     scene = with_app()
     assert scene.ask(0, f"ACL SETUSER machine on {ALL}", f"ACL SETUSER kept on >old {ALL}") == [b"OK"] * 2
+    isolate(scene)
     names = [b"app", b"machine", b"kept"]
     clients = [connect(scene, LONE, address="192.0.2.1:5000", names=(name,)) for name in names]
     assert [client.call("ACL WHOAMI")[0] for client in clients] == names
-    isolate(scene)
     assert scene.ask(0, "ACL SETUSER app off", "ACL SETUSER machine off", "ACL SETUSER kept <old") == [b"OK"] * 3
     scene.run(3.0)
     heal(scene)

@@ -68,7 +68,11 @@ class Scene:
         """Send commands to a node in one packet, and wait for the replies."""
         reader = self._readers.get((index, self.process(index).incarnation))
         if reader is None or not reader.is_open:
+            # A node that was cut off has closed the connection. As a library does, select the database again.
+            selects = [each.words for each in reader.history.requests if each.words[0] == b"SELECT"] if reader else []
             reader = self._readers[index, self.process(index).incarnation] = Reader(self.world, self.process(index))
+            if selects:
+                reader.ask(selects[-1])
         return reader.ask(*[line.encode().split() for line in lines])
 
     def send(self, index: int, *lines: str) -> Reader:
