@@ -180,7 +180,10 @@ class Forwarding:
         """
         now, timeout_s = self._turn.now, PASSED_ON_TIMEOUTS * self._coordinator.request_timeout_s
         for job in jobs:
-            job.hops_count += 1
+            # The last hop is kept for the way to the new leader, where `_send` counts it.
+            has_other_leader = self._coordinator.table.first_live[job.partition] != self._coordinator.me
+            if job.hops_count != HOPS_MAX - 1 or not has_other_leader:
+                job.hops_count += 1
             job.held_since = job.held_since or job.write_by - timeout_s
             if now >= job.write_by or self._is_given_up(job):
                 job.fail(QuorumTimeoutError("the key's leader took too long", outcome=Outcome.LEADER_DID_NOTHING))

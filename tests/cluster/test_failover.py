@@ -129,6 +129,20 @@ def test_a_closed_link_does_not_make_a_second_leader():
 
 
 @pytest.mark.slow
+def test_a_command_that_came_through_a_third_node_is_passed_on_at_the_verdict():
+    scene = strict_scene()
+    key = scene.key_of(primary=0)
+    *_, origin = scene.replicas(key, "")
+    scene.world.network.block([(origin, 0)], refuses=True)
+    readers = []
+    while not unfit(scene, origin):
+        readers.append(scene.send(origin, f"LLEN {key}"))
+        scene.run(DELAY_S)
+    scene.run(0.5)
+    assert {str(reader.replies) for reader in readers} == {"[0]"}
+
+
+@pytest.mark.slow
 def test_a_relapse_doubles_the_probation():
     scene = strict_scene()
     for probation_s in (PROBATION_MIN_S, 2 * PROBATION_MIN_S):
