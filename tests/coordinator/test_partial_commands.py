@@ -133,4 +133,5 @@ def test_a_blocked_move_whose_leader_falls_silent(newest_format):
     assert scene.ask(0, f"RPUSH {key} job", f"LLEN {{{key}}}taken") == [1, is_moved]
     scene.wait_until(lambda: not waiting.waiting)
     assert str(waiting.replies[0]).startswith(IN_PART * is_moved + "NOQUORUM")
+    scene.run(3.0)  # Half of the nodes give no verdict, so the offer of the element has to time out.
     assert scene.ask(0, f"LLEN {key}") == [1 - is_moved]
