@@ -7,29 +7,20 @@
     python tools/benchmark.py --idle          what idling and a request cost with 1, 3, 9 and 32 nodes
     python tools/benchmark.py --more-nodes    the CPU time of turns on 3, 16 and 64 simulated nodes; --plot draws it
     python tools/benchmark.py --large         a million elements in one key: cost of one more, memory, stalls, a restart
-    python tools/benchmark.py --bitmaps       one SETBIT on 1 KB and on 4 MB, and one PFADD
-    python tools/benchmark.py --cjson         the processor time of decoding and encoding JSON in a script
     python tools/benchmark.py --documents     JSON beside hashes; search on 100,000 vectors: queries, turns, a restart
-    python tools/benchmark.py --memory        resident memory of a node with a million keys, and with maxmemory 100mb
     python tools/benchmark.py --size          one node at two sizes, beside Kvrocks: memory, writes, reads, starts
     python tools/benchmark.py --moves         five million keys and a client: a join, a leave, a lost disk, an absence
     python tools/benchmark.py --flush         the CPU time of FLUSHDB on one node, beside a client that keeps writing
     python tools/benchmark.py --backlog       ten million jobs in one key: an absence, a join, a backup, a restore
-    python tools/benchmark.py --restart       how long a node with a million keys takes to serve again
-    python tools/benchmark.py --stall         latency at a low fixed rate before, during and after a node is stopped
     python tools/benchmark.py --return        latency while a node catches up without hints, or after losing its disk
     python tools/benchmark.py --changes       latency while a cluster grows from three nodes to five, and shrinks again
-    python tools/benchmark.py --publish       messages that reach 100 subscribers, through five nodes
     python tools/benchmark.py --repair        how soon replicas with a million keys are equal after one missed writes
     python tools/benchmark.py --cache         hit rate, memory and disk of a cache under ten times its limit
     python tools/benchmark.py --databases     database 1 beside database 0, through its leader
     python tools/benchmark.py --million       a database with a million keys: turns while it is compared, moved, flushed
     python tools/benchmark.py --backups       time, memory and turns of a backup: beside --baseline, between regions
-    python tools/benchmark.py --archive       the rates of clients with an archive, beside those without one
-    python tools/benchmark.py --restore       the longest turn in a restore of each type, and in the flush before it
     python tools/benchmark.py --linearizable  a linearizable database beside etcd: writes, reads, a killed leader
     python tools/benchmark.py --shards        1, 4 and 16 shards beside a linearizable database that is together
-    python tools/benchmark.py --follow        how long writers stop when a million keys move in with import --follow
     python tools/benchmark.py --regions       two regions behind a slow link: latency, cuts, losses, merging, changes
 
 The peer of one node is Valkey 9, and that of three nodes is Valkey 9 with two replicas. All use `appendfsync everysec`.
@@ -55,22 +46,15 @@ sys.path.insert(0, str(TOP))
 
 from tools import programs  # noqa: E402
 from tools.benchmarks import (  # noqa: E402
-    archive,
     backups,
-    bitmaps,
     cache,
     changes,
     databases,
     documents,
-    follow,
-    json_scripts,
     large,
     linearizable,
     more_nodes,
-    operations,
-    publish,
     repair,
-    restores,
     returns,
     shards,
 )
@@ -103,17 +87,10 @@ TYPES = (
 SCRIPT = "redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], 100) return redis.call('GET', KEYS[1])"
 MEASUREMENTS = {
     "large": large.run,
-    "bitmaps": bitmaps.run,
-    "cjson": json_scripts.run,
-    "memory": operations.measure_memory,
-    "restart": operations.measure_restart,
-    "stall": operations.measure_stall,
     "return": returns.run,
     "changes": changes.run,
-    "publish": publish.run,
     "repair": repair.run,
     "cache": cache.run,
-    "archive": archive.run,
     "databases": databases.compare_rates,
     "million": databases.measure_million,
     "linearizable": linearizable.run,
@@ -223,15 +200,13 @@ def _arguments() -> argparse.Namespace:
         "--scale",
         type=float,
         default=1,
-        help="of --loads, --regions, --follow, --backups, --documents, --restore, --moves, --shards, --more-nodes",
+        help="of --loads, --regions, --backups, --documents, --moves, --shards, --more-nodes",
     )
     parser.add_argument("--nodes", type=int, action="append", help="cluster sizes to measure (default 1 and 3)")
     parser.add_argument("--json", type=Path, help="also write the figures to this file")
     parser.add_argument("--types", action="store_true")
     parser.add_argument("--backups", nargs="*", choices=backups.ROWS, help="all rows, or these")
     parser.add_argument("--documents", nargs="*", choices=documents.ROWS, help="all rows, or these")
-    parser.add_argument("--restore", nargs="?", const="", metavar="ROWS", help="all rows, or those with this text")
-    parser.add_argument("--follow", action="store_true")
     parser.add_argument("--shards", nargs="*", type=int, choices=shards.SHARDS, help="all numbers of shards, or these")
     parser.add_argument("--more-nodes", action="store_true")
     parser.add_argument("--plot", type=Path, help="of --more-nodes: also write an SVG to this file")
@@ -270,11 +245,6 @@ def main() -> None:
         sys.exit(0 if documents.run(arguments) else 1)
     if arguments.shards is not None:
         sys.exit(0 if shards.run(arguments) else 1)
-    if arguments.restore is not None:
-        restores.run(arguments.scale, only=arguments.restore)
-        return
-    if arguments.follow:
-        sys.exit(0 if follow.run(arguments.scale) else 1)
     if arguments.more_nodes:
         sizes = sorted(set(arguments.nodes or more_nodes.SIZES))
         costs = more_nodes.measure(sizes, rounds=arguments.rounds, scale=arguments.scale)
