@@ -12,8 +12,8 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from tools.environment import LOCK, ROOT, lock_variables
-from tools.programs import PINS, own_requirements
+from tools.environment import LOCK, PINS_BY_KIND, ROOT, lock_variables, read_project, requirements_of
+from tools.programs import PINS
 
 PIN = re.compile(r"([a-z0-9-]+)==([\w.]+)(?: ; [\w .'<>=!()*]+)?")
 """A name, a version, and perhaps a marker. It matches no URL, option or comment."""
@@ -25,16 +25,26 @@ def test_the_pins_hold_only_names_and_versions() -> None:
 
 
 @pytest.mark.parametrize("python", ["3.11", "3.12", "3.13", "3.14"])
-def test_the_lock_covers_pyproject(python: str) -> None:
+@pytest.mark.parametrize("kind", PINS_BY_KIND)
+def test_the_lock_covers_pyproject(python: str, kind: str) -> None:
     """If this fails, run `python3 -m tools.programs --pin`."""
     platform = {"python_version": python, "python_full_version": f"{python}.0"}
 
     def applying(lines: list[str]) -> list[Requirement]:
         return [each for each in map(Requirement, lines) if not each.marker or each.marker.evaluate(platform)]
 
-    locked = {pin.name: str(pin.specifier).removeprefix("==") for pin in applying(LOCK.read_text().splitlines())}
-    wanted = [(canonicalize_name(each.name), each.specifier) for each in applying(own_requirements())]
+    pins = applying(PINS_BY_KIND[kind].read_text().splitlines())
+    locked = {pin.name: str(pin.specifier).removeprefix("==") for pin in pins}
+    wanted = [
+        (canonicalize_name(each.name), each.specifier) for each in applying(requirements_of(read_project(), kind))
+    ]
     assert [name for name, allowed in wanted if name not in locked or locked[name] not in allowed] == []
+
+
+def test_each_part_of_the_lock_has_the_versions_of_the_next() -> None:
+    runtime, for_compiling, whole = (set(PIN.findall(path.read_text())) for path in PINS_BY_KIND.values())
+    assert runtime < for_compiling < whole
+    assert "mypy" in dict(for_compiling - runtime)
 
 
 def test_a_changed_lock_outdates_the_environment(tmp_path: Path) -> None:

@@ -1,11 +1,13 @@
 """Create or update the `.venv` of the checkout.
 
+The first argument is a key of `PINS_BY_KIND`.
 With the argument `check`, only say by the exit code whether this Python will do.
 
 Rule 1: The stamp is written last, so an interrupted run is repeated.
 Rule 2: A file lock lets one process work at a time. The next one finds nothing left to do.
 Rule 3: Nothing is downloaded unless the requirements have changed, so a checkout works offline.
 Rule 4: Every package is installed in the version that `LOCK` names, including those that only build respkv.
+The lock is complete, so pip resolves nothing.
 """
 
 from __future__ import annotations
@@ -28,6 +30,13 @@ ROOT = Path(__file__).resolve().parent.parent
 VENV = ROOT / ".venv"
 PYTHON = VENV / "bin" / "python"
 LOCK = ROOT / "tools" / "pins" / "respkv.txt"
+PINS_BY_KIND = {"runtime": LOCK.with_name("runtime.txt"), "compile": LOCK.with_name("compile.txt"), "dev": LOCK}
+"""The part of the lock that each kind of environment has. Each includes those before it."""
+PURPOSES = {
+    "runtime": "the libraries",
+    "compile": "the compiler mypyc",
+    "dev": "the libraries and the developers' tools",
+}
 
 
 def say(text: str) -> None:
@@ -50,8 +59,15 @@ def read_stamp(kind: str) -> tuple[str, str]:
 
 
 def requirements_of(project: dict[str, Any], kind: str) -> list[str]:
-    """Return what to install besides respkv itself."""
-    return list(project["dependency-groups"]["dev"]) if kind == "dev" else []
+    """Return the direct requirements of a kind of environment."""
+    extras = project["project"]["optional-dependencies"]
+    return [
+        *project["build-system"]["requires"],
+        "editables",  # hatchling asks for it during an editable installation.
+        *project["project"]["dependencies"],
+        *(each for name, extra in extras.items() if name != "compile" or kind != "runtime" for each in extra),
+        *(project["dependency-groups"]["dev"] if kind == "dev" else ()),
+    ]
 
 
 def fingerprint_of(project: dict[str, Any], kind: str) -> str:
@@ -72,7 +88,7 @@ def fingerprint_of(project: dict[str, Any], kind: str) -> str:
 def reason_to_install(old_fingerprint: str) -> str:
     """Return why the environment is out of date. The fingerprint is empty if there was no environment."""
     if not old_fingerprint:
-        return "the first start needs them"
+        return "this is needed only once"
     if json.dumps(str(ROOT)) not in old_fingerprint:
         return "the clone was moved or copied"
     return f"pyproject.toml or {LOCK.relative_to(ROOT)} has changed"
@@ -111,26 +127,22 @@ def lock_variables() -> dict[str, str]:
     return {name: f"{os.environ.get(name, '')} {LOCK.as_uri()}".strip() for name in names}
 
 
-def install(requirements: list[str]) -> None:
-    """Run pip. Show its output if it failed, without its warnings."""
-    pip = [
-        str(PYTHON),
-        "-m",
-        "pip",
-        "install",
-        "--quiet",
-        "--no-input",
-        "--no-compile",
-        "--disable-pip-version-check",
-        "--no-warn-script-location",
-    ]
-    command = [*pip, "--editable", f"{ROOT}[compile,console,s3]", *requirements]
-    done = subprocess.run(command, env=os.environ | lock_variables(), capture_output=True, text=True, check=False)
+def run_pip(*arguments: str) -> None:
+    """Install exactly what the arguments name. Show pip's output if it failed, without its warnings."""
+    options = ["--quiet", "--no-input", "--no-compile", "--disable-pip-version-check", "--no-warn-script-location"]
+    command = [str(PYTHON), "-m", "pip", "install", "--no-deps", *options, *arguments]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode != 0:
         lines = (done.stdout + done.stderr).splitlines()
         print("\n".join(line for line in lines if not line.startswith("WARNING")), file=sys.stderr)
         say("pip could not install the libraries, see above. Run the command again to retry.")
         raise SystemExit(1)
+
+
+def install(kind: str, *, with_respkv: bool) -> None:
+    run_pip("--requirement", str(PINS_BY_KIND[kind]))
+    if with_respkv:
+        run_pip("--no-build-isolation", "--editable", str(ROOT))
 
 
 def update(kind: str, mark: str) -> None:
@@ -145,14 +157,16 @@ def update(kind: str, mark: str) -> None:
         if not usable:
             say(f"making a private environment in .venv with Python {platform.python_version()}")
             venv.create(VENV, clear=True, with_pip=True)
-        extra = " and the developers' tools" if kind == "dev" else ""
         why = reason_to_install(read_stamp(kind)[1] if usable else "")
-        say(f"installing the libraries{extra} into .venv: {why}")
-        install(requirements_of(project, kind))
-        # Otherwise a return to the previous lock would find its stamp, and keep the versions that were just installed.
-        stamp_path("dev").unlink(missing_ok=True)
+        say(f"installing {PURPOSES[kind]} into .venv: {why}")
+        is_outdated = read_stamp("runtime")[1] != fingerprint_of(project, "runtime")
+        # Otherwise a return to the previous lock would find its stamps, and keep the versions that are installed now.
+        for each in PINS_BY_KIND if is_outdated else ():
+            stamp_path(each).unlink(missing_ok=True)
+        install(kind, with_respkv=is_outdated)
         say(f".venv is ready after {time.monotonic() - started:.0f} s")
-    for each in ("runtime", kind):
+    kinds = list(PINS_BY_KIND)
+    for each in kinds[: kinds.index(kind) + 1]:
         stamp_path(each).write_text(f"{mark}\n{fingerprint_of(project, each)}\n")
 
 
@@ -160,7 +174,8 @@ def main() -> None:
     """Take the file lock and update. This file itself is locked, so that no extra file is left behind."""
     if sys.argv[1:] == ["check"]:
         raise SystemExit(0 if is_supported() else 1)
-    kind, mark = sys.argv[1:]
+    kind = sys.argv[1]
+    mark = sys.argv[2] if sys.argv[2:] else read_stamp("runtime")[0]
     with Path(__file__).open("rb") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

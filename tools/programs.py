@@ -21,7 +21,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tools.environment import LOCK, read_project
+from tools.environment import LOCK, PINS_BY_KIND, read_project, requirements_of
 
 PACKAGES = {
     "redis-cli": "redis",
@@ -287,18 +287,6 @@ def provide_environments() -> None:
                 _stamp(name).write_text(_requirements(name))
 
 
-def own_requirements() -> list[str]:
-    """Return what the lock covers: all that builds, runs and tests respkv."""
-    project = read_project()
-    return [
-        *project["build-system"]["requires"],
-        "editables",  # hatchling asks for it during an editable installation.
-        *project["project"]["dependencies"],
-        *(each for extra in project["project"]["optional-dependencies"].values() for each in extra),
-        *project["dependency-groups"]["dev"],
-    ]
-
-
 def _pin(path: Path, requirements: Iterable[str], *options: str) -> bool:
     """Write a file of `PINS`, for all supported versions of Python. By default, versions that still fit are kept."""
     command = ("compile", "-", "--universal", "--python-version", "3.11", "--no-header", "--no-annotate", *options)
@@ -307,8 +295,13 @@ def _pin(path: Path, requirements: Iterable[str], *options: str) -> bool:
 
 
 def pin_respkv(*options: str) -> bool:
-    """Write the lock. Where possible, later versions of Python get the same versions as 3.11, which CI tests."""
-    return _pin(LOCK, own_requirements(), "--only-binary", ":all:", "--fork-strategy", "fewest", *options)
+    """Write the lock and its parts. Where possible, later versions of Python get the versions that CI tests on 3.11."""
+    for kind, path in reversed(PINS_BY_KIND.items()):
+        own = options if path == LOCK else ("--constraints", LOCK.as_uri())
+        wanted = requirements_of(read_project(), kind)
+        if not _pin(path, wanted, "--only-binary", ":all:", "--fork-strategy", "fewest", *own):
+            return False
+    return True
 
 
 def pin_environments() -> bool:
