@@ -26,7 +26,7 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from importlib.abc import MetaPathFinder
 from importlib.machinery import ExtensionFileLoader, ModuleSpec
 from pathlib import Path
@@ -107,9 +107,12 @@ SWITCH: Final = "RESPKV_COMPILED"
 """With the value `no`, this environment variable makes a node run from source: for profiling and debugging."""
 LINES_SHOWN = 5
 TOOLS_FILE = "built-with.txt"
-"""In the compiled folder: the version of mypyc, and the settings of the C compiler."""
-WARNING_FILE = "warning.txt"
-"""In the folder of a build: what `respkv.building` wants the user to know although it succeeded."""
+"""In the compiled folder: the version of mypyc, the settings of the C compiler, and a hash of the profile."""
+PROFILE_FILE: Final = PACKAGE / "building" / "profile.json"
+"""It decides which functions are optimized."""
+PROGRESS_PREFIX = "progress "
+"""`respkv.building` prints this, a percentage and its present phase."""
+Progress = Callable[[int, str], None]
 
 
 class CompileError(Exception):
@@ -155,7 +158,8 @@ def _version(distribution: str) -> str:
 
 def _tools() -> str:
     settings = [f"{name}={os.environ.get(name, '')}" for name in ("CC", "CFLAGS", "LDFLAGS")]
-    return "\n".join([f"mypyc {_version('mypy')}", *settings, ""])
+    profile = hashlib.sha256(PROFILE_FILE.read_bytes()).hexdigest()
+    return "\n".join([f"mypyc {_version('mypy')}", *settings, f"profile {profile}", ""])
 
 
 def is_compiled_with_present_tools() -> bool:
@@ -205,11 +209,8 @@ def describe() -> str:
     return "compiled" if isinstance(sys.modules[HOT[-1]].__loader__, ExtensionFileLoader) else "interpreted"
 
 
-def compile_sources() -> str:
-    """Compile the present sources, and delete what was compiled from others. Return a warning, or an empty string.
-
-    Raises CompileError.
-    """
+def compile_sources(report: Progress) -> None:
+    """Compile the present sources, and delete what was compiled from others. Raises CompileError."""
     root = _compiled_root()
     try:
         root.mkdir(exist_ok=True)
@@ -218,9 +219,7 @@ def compile_sources() -> str:
             shutil.copytree(PACKAGE, copy, ignore=shutil.ignore_patterns("__pycache__", ".*"))
             # The name comes from the copy, because the sources may be edited at any moment.
             target = compiled_folder(copy)
-            _build(Path(scratch), output=output)
-            warning_path = Path(scratch, WARNING_FILE)
-            warning = warning_path.read_text() if warning_path.exists() else ""
+            _build(Path(scratch), output=output, report=report)
             (output / TOOLS_FILE).write_text(_tools())
             with contextlib.suppress(FileNotFoundError):
                 target.rename(Path(scratch, "replaced"))
@@ -230,14 +229,25 @@ def compile_sources() -> str:
                 shutil.rmtree(other, ignore_errors=True)
     except OSError as error:
         raise CompileError(f"{error.filename or root}: {error.strerror}") from error
-    return warning
 
 
-def _build(scratch: Path, *, output: Path) -> None:
+def _build(scratch: Path, *, output: Path, report: Progress) -> None:
     """Let mypyc and the C compiler work on the copy of the package in `scratch`."""
     files = [str(source_path(name).relative_to(PACKAGE.parent)) for name in HOT]
     command = [sys.executable, "-m", "respkv.building", str(output), *files]
-    done = subprocess.run(command, cwd=scratch, capture_output=True, text=True, errors="replace", check=False)
-    if done.returncode != 0:
-        lines = (done.stdout + done.stderr).strip().splitlines()
-        raise CompileError("\n".join(lines[-LINES_SHOWN:]))
+    lines = []
+    with subprocess.Popen(
+        command, cwd=scratch, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace"
+    ) as build:
+        try:
+            for line in build.stdout or ():
+                if line.startswith(PROGRESS_PREFIX):
+                    percent, phase = line.removeprefix(PROGRESS_PREFIX).strip().split(" ", 1)
+                    report(int(percent), phase)
+                elif line.strip():
+                    lines.append(line.rstrip())
+        except BaseException:
+            build.kill()
+            raise
+    if build.returncode != 0:
+        raise CompileError("\n".join(lines[-LINES_SHOWN:]) or f"the build ended with code {build.returncode}")

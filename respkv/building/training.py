@@ -1,5 +1,7 @@
 """Profile typical commands and some seeds on a simulated cluster, to learn which functions are worth optimizing.
 
+`python -m respkv.building.training` renews `profile.json`, or writes the file that its argument names.
+
 The profile counts lines and not time, so it does not depend on how busy the machine is. It only affects speed: a
 function that the training misses is still compiled.
 """
@@ -8,7 +10,8 @@ from __future__ import annotations
 
 import gc
 import hashlib
-import json
+import math
+import os
 import re
 import sys
 from collections import Counter
@@ -20,8 +23,9 @@ from typing import Any
 
 import hiredis
 
-from respkv.building.units import Heat
-from respkv.compilation import PACKAGE
+from respkv.building import stored_profile
+from respkv.building.stored_profile import FunctionName
+from respkv.compilation import HOT, PACKAGE, PROFILE_FILE
 from respkv.datatypes.elements import runs, sections
 from respkv.simulation.clients import Reader
 from respkv.simulation.features import Feature
@@ -78,6 +82,8 @@ SHARDED_LOADS = (
     "GET a; GET b; INCR c#; SET l# a NX PX 900; MGET a b; MULTI; INCR {m}a; INCR {m}b; EXEC",
 )
 """The loads for a database 0 that is linearizable, in the same notation."""
+WATCHED_LOADS = ("SET s# value; SET t# value; HSET h# a 1; DEL s#", "MSET " + " ".join(f"{at}-# v" for at in range(16)))
+"""The loads for a database 0 that has a change stream, in the same notation."""
 BULK_LOAD = (
     "COPY e {e}#; COPY z {z}#; COPY q {q}#; RENAME {z}# y#; SUNIONSTORE {e}# e; ZRANGESTORE {z}# z 0 -1; "
     "DUMP h; DUMP z; DEL {e}# {z}# {q}# y#"
@@ -94,6 +100,21 @@ SEEDS = (
 STOCK = 300
 """So many keys are written before a node joins, and so many elements to each large collection."""
 PATIENCE_S = 60.0
+UNSIMULATED = {
+    "server/sockets": "serve take post post_from_thread",
+    "server/clients": "ready send send_and_tell _send_pending _hold_or_not _watch",
+    "server/peers": "ready send _send_now hear",
+    "server/reactor": "run _turn _work",
+    "server/disk": "obey _needs_sync _size_of _load_some",
+    "transport/packets": "_header cut feed",
+    "background/loop_share": "take",
+    "storage/log_format": "record_checksum pack_record_header",
+    "storage/disk/log": "append_all",
+    "storage/disk/tables": "get_many get_cached get_raw write _read_batch",
+    "backup/export": "_add_block _dumped",
+}
+"""The functions that run for each turn or each key, but only with real sockets or files."""
+UNSIMULATED_SHARE = 0.1
 
 
 class TrainingError(Exception):
@@ -161,6 +182,12 @@ class Cluster:
         self._world.processes[3].start()
         self._rest()
 
+    def set_change_stream(self, pattern: str) -> None:
+        self.run("CONFIG SET db15-consistency linearizable", rounds=1)
+        self._rest()
+        self.run(f"CONFIG SET db0-change-stream '{pattern}'", rounds=1)
+        self._rest()
+
     def switch_to_shards(self) -> None:
         self.run("FLUSHDB; CONFIG SET db0-consistency linearizable", rounds=1)
         self._rest()
@@ -182,6 +209,10 @@ def _phases() -> Iterator[Callable[[], object]]:
         yield partial(cluster.run, load)
     yield cluster.copy_collections
     yield cluster.grow
+    cluster.set_change_stream("*")
+    for load in WATCHED_LOADS:
+        yield partial(cluster.run, load)
+    cluster.set_change_stream("")
     cluster.switch_to_shards()
     for load in SHARDED_LOADS:
         yield partial(cluster.run, load)
@@ -203,7 +234,7 @@ class _LineCounter:
         return self.tracer
 
 
-def profile(phase: Callable[[], object]) -> list[Heat]:
+def profile(phase: Callable[[], object]) -> dict[FunctionName, float]:
     """Return the share that each function of the package has in the lines that a phase executes."""
     counters: dict[int, _LineCounter] = {}
 
@@ -220,27 +251,45 @@ def profile(phase: Callable[[], object]) -> list[Heat]:
         phase()
     finally:
         sys.settrace(former)
-    work: Counter[tuple[str, str, int, int]] = Counter()
+    work: Counter[FunctionName] = Counter()
     for counter in counters.values():
         if counter.count:
-            work[_place(counter.code)] += counter.count
+            path = Path(counter.code.co_filename).relative_to(PACKAGE.parent).as_posix()
+            work[stored_profile.name_of(counter.code, path)] += counter.count
     total = work.total()
-    return [Heat(*place, share=count / total) for place, count in work.items()]
+    return {function: count / total for function, count in work.items()}
 
 
-def _place(code: CodeType) -> tuple[str, str, int, int]:
-    # mypyc makes a comprehension part of the function around it.
-    names = [name for name in code.co_qualname.split(".") if name == "<lambda>" or not name.startswith("<")]
-    last_line = max(line or 0 for _, _, line in code.co_lines())
-    path = Path(code.co_filename).relative_to(PACKAGE.parent).as_posix()
-    return path, names[-1] if names else "", code.co_firstlineno, last_line
+def unsimulated_functions() -> Iterator[FunctionName]:
+    for module, names in UNSIMULATED.items():
+        functions = stored_profile.functions_in(f"respkv/{module}.py", PACKAGE.parent)
+        if lacking := set(names.split()) - {function.name for function in functions}:
+            raise TrainingError(f"UNSIMULATED names {min(lacking)}, which respkv/{module}.py does not have")
+        yield from (function for function in functions if function.name in names.split())
+
+
+def train() -> dict[FunctionName, float]:
+    """Return for each compiled function the Euclidean norm of its shares in all phases.
+
+    That favors the path that all requests take, without drowning what only one phase needs.
+    """
+    compiled = {f"{module.replace('.', '/')}.py" for module in HOT}
+    shares = dict.fromkeys(unsimulated_functions(), UNSIMULATED_SHARE)
+    for phase in _phases():
+        for function, share in profile(phase).items():
+            if function.name and function.path in compiled:
+                shares[function] = math.hypot(shares.get(function, 0.0), share)
+    return shares
 
 
 def main(output: Path) -> None:
+    # The order of sets changes the counts, and the same sources should give the same file.
+    if os.environ.get("PYTHONHASHSEED") != "0":
+        os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
     gc.freeze()
     gc.set_threshold(50_000, 20, 100)
-    output.write_text(json.dumps([heat for phase in _phases() for heat in profile(phase)]))
+    stored_profile.write(train(), output)
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    main(Path(sys.argv[1]) if sys.argv[1:] else PROFILE_FILE)

@@ -1,7 +1,8 @@
-"""Regroup the C that mypyc generates into one hot translation unit and several cold ones.
+"""Regroup the C that mypyc generates into one hot translation unit, and several warm and cold ones.
 
 mypyc writes one file for each module. The hot functions of all modules move into one unit, in which the compiler can
-inline them into each other. The rest is joined into a few large units, because each unit parses megabytes of headers.
+inline them into each other. The warm ones, which get less optimization, and the rest are each joined into a few
+large units, because each unit parses megabytes of headers.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _CLASS_SUPPORT = re.compile(
 
 
 class Heat(NamedTuple):
-    """The share of a Python function in the work of one phase of the training."""
+    """The share of a Python function in the work of the training."""
 
     path: str
     name: str
@@ -66,39 +67,33 @@ def _functions(source: str) -> Iterator[_Function]:
         yield _Function(match[2], len(match[0]), place, frozenset(_CALL.findall(match[0])))
 
 
-def choose_hot(sources: Sequence[str], heats: Iterable[Heat], *, size_max: int) -> set[str]:
-    """Return the names of the C functions that do the most work for their size, up to `size_max` characters in all.
-
-    The training cannot judge a module of which it ran nothing, such as one that uses real sockets. Its functions come
-    first.
-    """
+def choose_hot(sources: Sequence[str], heats: Iterable[Heat], *, sizes_max: Sequence[int]) -> list[set[str]]:
+    """Fill units of these sizes with the names of the C functions that do the most work for their size."""
     functions = [function for source in sources for function in _functions(source)]
     classes = {name for source in sources for name in _CLASS.findall(source)}
     shares = _shares(functions, heats)
     _share_with_classes(functions, classes, shares)
-    hot = set()
+    chosen: list[set[str]] = [set() for _ in sizes_max]
+    rooms = list(sizes_max)
     for function in sorted(functions, key=lambda each: -shares[each.stem] / each.cost):
-        if shares[function.stem] and function.size <= size_max:
-            hot.add(function.name)
-            size_max -= function.size
-    return hot
+        unit = next((unit for unit, room in enumerate(rooms) if function.size <= room), None)
+        if shares[function.stem] and unit is not None:
+            chosen[unit].add(function.name)
+            rooms[unit] -= function.size
+    return chosen
 
 
 def _shares(functions: Sequence[_Function], heats: Iterable[Heat]) -> defaultdict[str, float]:
-    """Return for each stem the Euclidean norm of the shares that its Python function has in the phases.
-
-    That favors the path that all requests take, without drowning what only one phase needs.
-    """
+    """Return for each stem the share of its Python function."""
     by_name = defaultdict(list)
     for heat in heats:
         by_name[heat.path, heat.name].append(heat)
-    trained = {path for path, _ in by_name}
     shares: defaultdict[str, float] = defaultdict(float)
     for function in functions:
-        if function.place is not None and function.place[1] != "<module>":
+        if function.place is not None:
             path, name, line = function.place
             found = [heat.share for heat in by_name[path, name] if heat.first_line <= line <= heat.last_line]
-            shares[function.stem] = max(shares[function.stem], math.hypot(*found) if path in trained else 1.0)
+            shares[function.stem] = max([shares[function.stem], *found])
     return shares
 
 

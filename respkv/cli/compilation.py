@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import importlib
 import os
 import shlex
 import shutil
 import subprocess
+import sys
 import sysconfig
 import time
 from pathlib import Path
 
 from respkv.cli import extras, processes
-from respkv.cli.output import EXIT_OK, complain, own_command
+from respkv.cli.output import EXIT_OK, complain, own_command, progress_bar
 from respkv.compilation import (
+    PACKAGE,
     SWITCH,
     CompileError,
     compile_sources,
@@ -40,19 +43,42 @@ def run_compile() -> int:
         return EXIT_OK
     if lack:
         raise _not_compiled(lack)
+    if _has_environment_of_checkout():
+        _install_mypyc()
     complain("compiling the files that every request passes through; this takes a few minutes")
     started = time.monotonic()
     try:
-        warning = compile_sources()
+        _compile_with_progress()
     except CompileError as error:
         raise _not_compiled(str(error)) from None
-    if warning:
-        complain(warning)
     complain(
         f"compiled in {time.monotonic() - started:.0f} s; "
         f"nodes use it from their next start on ({SWITCH}=no turns it off)"
     )
     return EXIT_OK
+
+
+def _has_environment_of_checkout() -> bool:
+    """Return whether `tools/respkv` maintains the environment that runs. It leaves out mypyc, to start sooner."""
+    return Path(sys.prefix).resolve() == PACKAGE.parent / ".venv" and Path(sys.prefix, "respkv-runtime.stamp").exists()
+
+
+def _install_mypyc() -> None:
+    if subprocess.run([sys.executable, PACKAGE.parent / "tools/environment.py", "compile"], check=False).returncode:
+        raise _not_compiled("mypyc could not be installed")
+    importlib.invalidate_caches()
+
+
+def _compile_with_progress() -> None:
+    """Show a bar on a terminal, and otherwise a line for each step."""
+    with progress_bar("compiling", total=100) as update:
+
+        def report(percent: int, phase: str) -> None:
+            update(completed=percent, said=phase)
+            if not sys.stderr.isatty():
+                complain(f"{percent:2d} %  {phase}")
+
+        compile_sources(report)
 
 
 def _not_compiled(reason: str) -> RefusedError:
@@ -61,7 +87,7 @@ def _not_compiled(reason: str) -> RefusedError:
 
 def what_compiling_lacks() -> str | None:
     """Return why this installation cannot compile, and the remedy. None if it can."""
-    if not extras.is_installed("compile"):
+    if not extras.is_installed("compile") and not _has_environment_of_checkout():
         return f"mypyc is not installed: {extras.install_command('compile')}"
     compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
     if not compiler or not shutil.which(compiler[0]):

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
@@ -7,8 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from respkv.building import __main__ as building
-from respkv.compilation import PACKAGE, WARNING_FILE
+from respkv.compilation import PACKAGE
 
 pytestmark = pytest.mark.slow
 
@@ -25,44 +25,37 @@ def boxes(count: int) -> Iterator[Box]:
 def cold(number: int) -> int:
     return number + 1
 """
-TWO = """from sample.one import boxes
-
+TWO = """import Stemmer  # It has no types, and an installation has no pyproject.toml that allows that.
+from sample.one import boxes
 def total(count: int) -> int:
     return sum(map(lambda box: box.value, boxes(count)))
 """
+PROFILE = [
+    ("sample/one.py", "boxes", "", 0.0001),
+    ("sample/two.py", "<lambda>", "total", 0.9),
+    ("sample/two.py", "renamed", "", 0.9),
+    ("sample/deleted.py", "cold", "", 0.9),
+]
 BUILD = """
 from pathlib import Path
 from respkv.building import __main__ as building
-from respkv.building.units import Heat
 
-building.HOT_SIZE_MAX = 25_000
-building.train = lambda: [Heat("sample/one.py", "boxes", 7, 9, 0.5), Heat("sample/two.py", "<lambda>", 4, 4, 0.5)]
+building.HOT_SIZE_MAX, building.PROFILE_FILE = 4_000, Path("profile.json")
 building.main(Path("output"), ["sample/one.py", "sample/two.py"])
 """
 
 
-def test_hot_and_cold_functions_of_two_modules_call_each_other(tmp_path: Path) -> None:
+def test_hot_warm_and_cold_functions_of_two_modules_call_each_other(tmp_path: Path) -> None:
     (tmp_path / "sample").mkdir()
     for name, text in {"__init__": "", "one": ONE, "two": TWO}.items():
         (tmp_path / "sample" / f"{name}.py").write_text(text)
+    (tmp_path / "profile.json").write_text(json.dumps(PROFILE))
     environment = os.environ | {"PYTHONPATH": str(PACKAGE.parent)}
     subprocess.run([sys.executable, "-c", BUILD], cwd=tmp_path, env=environment, check=True)
-    hot, cold = ((tmp_path / "build" / name).read_text() for name in ("_hot.c", "cold_0.c"))
-    assert ('"boxes", 9' in hot, '"boxes", 9' in cold) == (True, False)
-    assert ('"cold", 11' in hot, '"cold", 11' in cold) == (False, True)
+    texts = {name: (tmp_path / "build" / f"{name}.c").read_text() for name in ("hot", "warm-0", "cold-0")}
+    assert '"<lambda>"' in texts["hot"]
+    assert [name for name, text in texts.items() if '"boxes", 9' in text] == ["warm-0"]
+    assert [name for name, text in texts.items() if '"cold", 11' in text] == ["cold-0"]
     program = "from sample.two import total; print(total(4), type(total).__name__)"
     printed = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path / "output", text=True)
     assert printed == "10 builtin_function_or_method\n"
-
-
-def test_everything_is_optimized_if_the_training_fails(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(building, "HOT_SIZE_MAX", 1)
-    Path("respkv").mkdir()
-    Path("respkv/__init__.py").write_text("raise SystemExit('no cluster')")
-    Path("__native_one.c").write_text("int one;\n")
-    library = building.Extension("library", ["__native_one.c"])
-    building.regroup(library)
-    assert library.sources == ["_hot.c", "all_0.c"]
-    assert Path("all_0.c").read_text().endswith("int one;\n")
-    assert Path(WARNING_FILE).read_text() == "the training run failed, so all functions were optimized: no cluster"

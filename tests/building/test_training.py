@@ -4,7 +4,9 @@ from functools import partial
 
 import pytest
 
-from respkv.building.training import LOADS, Cluster, TrainingError, profile
+from respkv.building import stored_profile
+from respkv.building.training import LOADS, WATCHED_LOADS, Cluster, TrainingError, profile, unsimulated_functions
+from respkv.compilation import PACKAGE, PROFILE_FILE
 
 pytestmark = pytest.mark.slow
 
@@ -21,8 +23,23 @@ def test_every_load_runs_without_an_error() -> None:
 
 
 def test_the_profile_names_the_functions_of_a_load() -> None:
-    heats = profile(partial(Cluster().run, "HSET h f #", rounds=2))
-    paths = {heat.path for heat in heats}
+    shares = profile(partial(Cluster().run, "HSET h f #", rounds=2))
+    paths = {function.path for function in shares}
     assert "respkv/commands/hashes.py" in paths
     assert "respkv/commands/lists.py" not in paths
-    assert sum(heat.share for heat in heats) == pytest.approx(1)
+    assert sum(shares.values()) == pytest.approx(1)
+
+
+def test_watched_loads_reach_the_change_stream() -> None:
+    cluster = Cluster()
+    cluster.set_change_stream("*")
+    for load in WATCHED_LOADS:
+        assert {"on_changes", "_gather"} <= {function.name for function in profile(partial(cluster.run, load))}
+
+
+def test_the_stored_profile_still_fits_the_sources() -> None:
+    shares = stored_profile.read(PROFILE_FILE)
+    found = stored_profile.locate(shares, PACKAGE.parent)
+    advice = "run `python -m respkv.building.training`"
+    assert sum(heat.share for heat in found) > 0.95 * sum(shares.values()), advice
+    assert set(unsimulated_functions()) <= set(shares), advice

@@ -15,30 +15,31 @@ HEATS = [Heat("a.py", "run", 2, 5, share=0.5), Heat("a.py", "run", 11, 15, share
 
 
 def test_functions_of_one_name_are_told_apart_by_their_lines() -> None:
-    hot = choose_hot([NEVER + RARELY + OFTEN], HEATS, size_max=10_000)
+    hot = choose_hot([NEVER + RARELY + OFTEN], HEATS, sizes_max=[10_000])[0]
     assert hot == {"CPyDef_a___One___run", "CPyDef_a___Two___run"}
 
 
-def test_the_hottest_functions_fill_the_limit() -> None:
-    assert choose_hot([RARELY + OFTEN], HEATS, size_max=len(OFTEN) + 1) == {"CPyDef_a___One___run"}
+def test_the_hottest_functions_fill_the_first_unit_and_the_next_ones_the_second() -> None:
+    hot, warm = choose_hot([RARELY + OFTEN], HEATS, sizes_max=[len(OFTEN) + 1] * 2)
+    assert (hot, warm) == ({"CPyDef_a___One___run"}, {"CPyDef_a___Two___run"})
+    assert choose_hot([RARELY + OFTEN], HEATS, sizes_max=[len(OFTEN) + 1]) == [hot]
 
 
-def test_a_module_that_the_training_missed_comes_first_without_its_top_level() -> None:
+def test_a_module_that_the_training_missed_is_not_optimized() -> None:
     missed = function("CPyDef_b___read", path="b.py", python="read", line=7)
-    top_level = function("CPyDef_b_____top_level__", path="b.py", python="<module>", line=1)
-    assert choose_hot([OFTEN, top_level + missed], HEATS, size_max=len(OFTEN)) == {"CPyDef_b___read"}
+    assert choose_hot([OFTEN, missed], HEATS, sizes_max=[10_000])[0] == {"CPyDef_a___One___run"}
 
 
 def test_a_function_that_cannot_fail_is_found_through_its_wrapper() -> None:
     source = function("CPyDef_a___run") + function("CPyPy_a___run", python="run", line=2)
-    assert choose_hot([source], HEATS, size_max=10_000) == {"CPyDef_a___run", "CPyPy_a___run"}
+    assert choose_hot([source], HEATS, sizes_max=[10_000])[0] == {"CPyDef_a___run", "CPyPy_a___run"}
 
 
 def test_a_class_is_allocated_and_freed_by_hot_functions_if_a_hot_function_creates_it() -> None:
     support = {"CPyDef_a___Made", "CPyDef_a_____mypyc__Made_setup", "a___Made_dealloc"}
     classes = "".join(f"static PyTypeObject CPyType_a___{name}_template_ = {{\n}};\n" for name in ("Made", "Other"))
     source = classes + "".join(map(function, [*support, "a___Other_dealloc", "a___Made_set_field"])) + OFTEN
-    assert choose_hot([source], HEATS, size_max=10_000) == {*support, "CPyDef_a___One___run"}
+    assert choose_hot([source], HEATS, sizes_max=[10_000])[0] == {*support, "CPyDef_a___One___run"}
 
 
 def test_only_what_both_parts_need_stops_being_static() -> None:

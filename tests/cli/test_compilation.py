@@ -28,7 +28,8 @@ def environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.slow
 def test_a_compiled_module_is_loaded(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     assert respkv("compile") == 0
-    assert "compiled in" in capsys.readouterr().err
+    said = capsys.readouterr().err
+    assert said.index(" 0 %  translating") < said.index("99 %  compiling C, 3 of 3 files") < said.index("compiled in")
     assert respkv("compile") == 0
     assert "already compiled" in capsys.readouterr().err
     program = f"""
@@ -70,7 +71,7 @@ def test_other_tools_compile_again_and_nodes_use_the_old_result_until_then(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     builds = []
-    monkeypatch.setattr(compilation, "_build", lambda scratch, *, output: builds.append(output.mkdir()))
+    monkeypatch.setattr(compilation, "_build", lambda scratch, *, output, report: builds.append(output.mkdir()))
     monkeypatch.setenv("CC", sys.executable)
     assert (respkv("compile"), respkv("compile"), len(builds)) == (0, 0, 1)
     install_version("mypy", monkeypatch, tmp_path / "libraries")
