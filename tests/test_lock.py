@@ -12,7 +12,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from tools.environment import LOCK, PINS_BY_KIND, ROOT, lock_variables, read_project, requirements_of
+from tools.environment import LOCK, PINS_BY_KIND, ROOT, lock_variables, read_project, requirements_of, variables_for_uv
 from tools.programs import PINS
 
 PIN = re.compile(r"([a-z0-9-]+)==([\w.]+)(?: ; [\w .'<>=!()*]+)?")
@@ -45,6 +45,19 @@ def test_each_part_of_the_lock_has_the_versions_of_the_next() -> None:
     runtime, for_compiling, whole = (set(PIN.findall(path.read_text())) for path in PINS_BY_KIND.values())
     assert runtime < for_compiling < whole
     assert "mypy" in dict(for_compiling - runtime)
+
+
+@pytest.mark.parametrize(
+    ("config", "variables"),
+    [
+        ("global.timeout='9'\n", {}),
+        (":env:.index-url='file:///a'\nglobal.index-url='file:///b'\n", {"UV_DEFAULT_INDEX": "file:///a"}),
+        ("install.no-index='true'\n", None),
+        ("global.proxy='http://127.0.0.1:1'\n", None),
+    ],
+)
+def test_uv_connects_only_where_pip_would(config, variables):
+    assert variables_for_uv(config) == variables
 
 
 def test_a_changed_lock_outdates_the_environment(tmp_path: Path) -> None:

@@ -7,7 +7,8 @@ Rule 1: The stamp is written last, so an interrupted run is repeated.
 Rule 2: A file lock lets one process work at a time. The next one finds nothing left to do.
 Rule 3: Nothing is downloaded unless the requirements have changed, so a checkout works offline.
 Rule 4: Every package is installed in the version that `LOCK` names, including those that only build respkv.
-The lock is complete, so pip resolves nothing.
+The lock is complete, so nothing is resolved.
+Rule 5: uv installs, from the index that pip would use. If that fails, pip does, which takes ten times as long.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ import sysconfig
 import time
 import tomllib
 import venv
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +34,9 @@ PYTHON = VENV / "bin" / "python"
 LOCK = ROOT / "tools" / "pins" / "respkv.txt"
 PINS_BY_KIND = {"runtime": LOCK.with_name("runtime.txt"), "compile": LOCK.with_name("compile.txt"), "dev": LOCK}
 """The part of the lock that each kind of environment has. Each includes those before it."""
+UV = "uv==0.13.15"
+PIP_INSTALL = ["-m", "pip", "install", "--quiet", "--no-input", "--no-compile", "--disable-pip-version-check"]
+FIRST_IMPORTS = ("respkv.server.main", "respkv.cli.app")
 PURPOSES = {
     "runtime": "the libraries",
     "compile": "the compiler mypyc",
@@ -63,6 +68,7 @@ def requirements_of(project: dict[str, Any], kind: str) -> list[str]:
     extras = project["project"]["optional-dependencies"]
     return [
         *project["build-system"]["requires"],
+        "pip",
         "editables",  # hatchling asks for it during an editable installation.
         *project["project"]["dependencies"],
         *(each for name, extra in extras.items() if name != "compile" or kind != "runtime" for each in extra),
@@ -127,22 +133,54 @@ def lock_variables() -> dict[str, str]:
     return {name: f"{os.environ.get(name, '')} {LOCK.as_uri()}".strip() for name in names}
 
 
-def run_pip(*arguments: str) -> None:
-    """Install exactly what the arguments name. Show pip's output if it failed, without its warnings."""
-    options = ["--quiet", "--no-input", "--no-compile", "--disable-pip-version-check", "--no-warn-script-location"]
-    command = [str(PYTHON), "-m", "pip", "install", "--no-deps", *options, *arguments]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    if done.returncode != 0:
-        lines = (done.stdout + done.stderr).splitlines()
-        print("\n".join(line for line in lines if not line.startswith("WARNING")), file=sys.stderr)
-        say("pip could not install the libraries, see above. Run the command again to retry.")
-        raise SystemExit(1)
+def run(*command: str | Path, **variables: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, check=False)
+
+
+def variables_for_uv(pip_config: str) -> dict[str, str] | None:
+    """Translate the output of `pip config list`. Return None if uv would connect where pip does not."""
+    settings = {
+        name: value
+        for section in ("global", "install", ":env:")
+        for name, value in re.findall(rf"^{section}\.([\w-]+)='(.*)'$", pip_config, re.MULTILINE)
+    }
+    if settings.keys() & {"no-index", "proxy"}:
+        return None
+    return {"UV_DEFAULT_INDEX": settings["index-url"]} if "index-url" in settings else {}
+
+
+def install_with_uv(steps: list[list[str]]) -> bool:
+    """Return whether it has worked. uv comes from the pip of the Python that runs this."""
+    folder = VENV / UV.replace("==", "-")
+    uv, config = folder / "bin" / "uv", run(sys.executable, "-m", "pip", "config", "list")
+    if config.returncode or (variables := variables_for_uv(config.stdout)) is None:
+        return False
+    if not uv.exists():
+        run(sys.executable, *PIP_INSTALL, "--only-binary=:all:", "--upgrade", "--target", folder, UV)
+    options = ["--no-deps", "--no-cache", "--no-config", "--system-certs", f"--python={PYTHON}"]
+    return uv.exists() and not any(run(uv, "pip", "install", *options, *step, **variables).returncode for step in steps)
+
+
+def install_with_pip(steps: list[list[str]]) -> None:
+    """Show pip's output if it fails, without its warnings."""
+    run(PYTHON, "-m", "ensurepip", "--default-pip")
+    for step in steps:
+        if (done := run(PYTHON, *PIP_INSTALL, "--no-deps", *step)).returncode:
+            lines = (done.stdout + done.stderr).splitlines()
+            print("\n".join(line for line in lines if not line.startswith("WARNING")), file=sys.stderr)
+            say("pip could not install the libraries, see above. Run the command again to retry.")
+            raise SystemExit(1)
 
 
 def install(kind: str, *, with_respkv: bool) -> None:
-    run_pip("--requirement", str(PINS_BY_KIND[kind]))
-    if with_respkv:
-        run_pip("--no-build-isolation", "--editable", str(ROOT))
+    """Also compile bytecode. Otherwise all nodes of the first start would each do that."""
+    steps = [["-r", str(PINS_BY_KIND[kind])]] + [["--no-build-isolation", "--editable", str(ROOT)]] * with_respkv
+    with ThreadPoolExecutor() as pool:
+        pool.submit(run, PYTHON, "-m", "compileall", "-q", ROOT / "respkv")
+        if not install_with_uv(steps):
+            install_with_pip(steps)
+        for module in FIRST_IMPORTS if with_respkv else ():
+            pool.submit(run, PYTHON, "-Pc", f"import {module}", PYTHONDONTWRITEBYTECODE="")
 
 
 def update(kind: str, mark: str) -> None:
@@ -156,7 +194,7 @@ def update(kind: str, mark: str) -> None:
         started = time.monotonic()
         if not usable:
             say(f"making a private environment in .venv with Python {platform.python_version()}")
-            venv.create(VENV, clear=True, with_pip=True)
+            venv.create(VENV, clear=True)
         why = reason_to_install(read_stamp(kind)[1] if usable else "")
         say(f"installing {PURPOSES[kind]} into .venv: {why}")
         is_outdated = read_stamp("runtime")[1] != fingerprint_of(project, "runtime")

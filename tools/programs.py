@@ -21,7 +21,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tools.environment import LOCK, PINS_BY_KIND, read_project, requirements_of
+from tools.environment import LOCK, PINS_BY_KIND, UV, read_project, requirements_of
 
 PACKAGES = {
     "redis-cli": "redis",
@@ -106,8 +106,6 @@ ENVIRONMENTS = {
 """Virtual environments, and their requirements. These libraries are large, and conflict, so they are not in `.venv`."""
 PINS = LOCK.parent
 """It has a file for respkv and for each environment, with the version of every package, so no release can break CI."""
-UV = "uv==0.13.15"
-"""It installs `ENVIRONMENTS` in seconds. pip takes almost two minutes."""
 LARGE_CLIENTS = {name: SERVERS_FOLDER / name for name in ("go-redis", "jedis")}
 """Their folders. Only `python -m tools.large_clients` installs them, so even CI skips their tests."""
 POLICY = Path("/usr/sbin/policy-rc.d")
