@@ -1,9 +1,8 @@
 """Find the tests that guard a source file, for `tools/test PATH`. `python -m tools.selection PATH...` lists them.
 
-These are the test files that import the file, those with a similar name, and the scenes whose planted bugs patch it.
-A file that is mostly tested from the outside, by commands, has further tests in `ALSO_GUARDED_BY`. A file without
-any gets those of the files that import it, or else the tests of its package.
-
+These are the test files that were measured to run its lines (see `guards.py`), those that import it, those with a
+similar name, and those whose planted bugs patch it. A file that was not measured, because it is new or has no
+functions, also gets the tests of the files that import it, or else those of its package.
 Files are parsed and never imported, because importing all tests takes a long time.
 """
 
@@ -18,18 +17,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 TESTS = ROOT / "tests"
 PLANTED = TESTS / "simulation" / "planted.py"
-ALSO_GUARDED_BY = {
-    "respkv/background/rows.py": ["tests/node/test_flushed_listings.py", "tests/commands/test_keyspace.py"],
-    "respkv/cli/next_restart.py": ["tests/processes/test_operator_steps.py"],
-    "respkv/cli/ready.py": ["tests/processes/test_operator_steps.py"],
-    "respkv/commands/keys/scan.py": ["tests/node/test_flushed_listings.py", "tests/commands/test_keyspace.py"],
-    "respkv/commands/server/acl.py": ["tests/engine/test_acl.py", "tests/node/test_edits.py"],
-    "respkv/commands/server/revoking.py": ["tests/node/test_edits.py"],
-    "respkv/config/revocations.py": ["tests/node/test_edits.py"],
-    "respkv/node/peers/scans.py": ["tests/node/test_flushed_listings.py", "tests/commands/test_keyspace.py"],
-    "respkv/node/peers/sifting.py": ["tests/node/test_flushed_listings.py", "tests/commands/test_keyspace.py"],
-    "respkv/storage/store_flushing.py": ["tests/node/test_flush.py", "tests/storage/test_sections_with_faults.py"],
-}
+GUARDS_FILE = ROOT / "tools" / "guards.txt"
+"""Each line has a path below `respkv`, and then paths below `tests`, all without `test_` and `.py`."""
 OPTIONS_WITH_VALUES = {"-k", "-m", "-c", "-p", "--basetemp", "--deselect", "--ignore", "--ignore-glob", "--rootdir"}
 """Options of pytest whose value can look like a path to test."""
 PATCH_LEN = 3
@@ -117,7 +106,7 @@ def patched_files() -> dict[str, set[Path | None]]:
 
 @cache
 def scenes() -> dict[str, list[str]]:
-    """Return the tests that `SCENES` names for each planted bug, as arguments of pytest."""
+    """Return the files of the tests that `SCENES` names for each planted bug."""
     tree = ast.parse(PLANTED.read_text())
     files = {name: file_of(full) for name, full in imports_of(tree).items()}
     table = next(
@@ -126,7 +115,7 @@ def scenes() -> dict[str, list[str]]:
     assert isinstance(table, ast.Dict)
     return {
         ast.literal_eval(bug): [
-            f"{file.relative_to(ROOT)}::{node.attr}"
+            str(file.relative_to(ROOT))
             for node in ast.walk(scene)
             if isinstance(node, ast.Attribute)
             and node.attr.startswith("test_")
@@ -137,14 +126,24 @@ def scenes() -> dict[str, list[str]]:
     }
 
 
+@cache
+def measured_guards() -> dict[str, list[str]]:
+    """Return the test files of `GUARDS_FILE` by source file. Those that no longer exist are left out."""
+    guards = {}
+    for source, *names in (line.split() for line in GUARDS_FILE.read_text().splitlines() if line.strip()):
+        tests = [Path("tests", name).with_name(f"test_{Path(name).name}.py") for name in names]
+        guards[f"respkv/{source.removesuffix(':')}.py"] = [str(test) for test in tests if ROOT / test in _test_files()]
+    return guards
+
+
 def guards_of(source: Path) -> set[str]:
-    """Return the test files and the single tests that guard a source file."""
+    """Return the test files that guard a source file."""
     found = {
         str(test.relative_to(ROOT))
         for test, text in _test_files().items()
         if _is_named_alike(test, source) or _imports(text, source)
     }
-    found.update(ALSO_GUARDED_BY.get(str(source.relative_to(ROOT)), ()))
+    found.update(measured_guards().get(str(source.relative_to(ROOT)), ()))
     return found.union(*(tests for bug, tests in scenes().items() if source in patched_files().get(bug, ())))
 
 
@@ -166,10 +165,12 @@ def tests_for(argument: str) -> set[str]:
     if path.is_relative_to(TESTS) and (path.is_dir() or path.name.startswith("test_")):
         return {argument}
     found = {test for source in (path.rglob("*.py") if path.is_dir() else [path]) for test in guards_of(source)}
-    if not (found := found or _indirect_guards_of(path)):
+    if not measured_guards().get(str(path.relative_to(ROOT))):
+        found |= _indirect_guards_of(path)
+    if not found:
         raise SelectionError(
             f"no tests found for {argument}: no test file imports it or has a similar name, and no planted bug with a "
-            "scene patches it. Name a test file instead, or add one to ALSO_GUARDED_BY in tools/selection.py"
+            "scene patches it. Name a test file instead"
         )
     return found
 
