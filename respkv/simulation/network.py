@@ -158,8 +158,8 @@ class Network:
         """Lets a check look at each frame that is sent to another region."""
         self.on_near_frame: Callable[[Link, bytes], None] = lambda link, frame: None
         """Lets a check look at each frame that stays in its region."""
-        self.filters: list[Callable[[Link, bytes], bytes]] = []
-        """Each returns a frame without the messages that a fault holds back."""
+        self.filters: list[Callable[[Link, bytes], bytes | None]] = []
+        """Each returns a frame without the messages that a fault holds back, or None to drop it."""
         self.machines: list[Machine] = []
         self.follows_addresses = False
         """Whether a node dials only the addresses that it knows, as a real one does. Otherwise it dials all."""
@@ -257,7 +257,10 @@ class Network:
     def send(self, link: Link, frame: bytes, *, control: bool = False) -> None:
         """Send a frame over a link. A control frame may overtake the others."""
         for without_held in self.filters:
-            frame = without_held(link, frame)
+            passing = without_held(link, frame)
+            if passing is None:
+                return
+            frame = passing
         if link.source.region != link.target.region:
             self.wide_bytes[link.source.region, link.target.region] += len(frame)
             self.on_wide_frame(link, frame)

@@ -111,7 +111,7 @@ class BallotScene(Scene):
         self._side: set[int] | None = None
         self._traps: list[Trap] = []
         self._headers: dict[int, bytes] = {}
-        self._send, self.world.network.send = self.world.network.send, self._intercept
+        self.world.network.filters.append(self._intercept)
 
     # --- Clients.
 
@@ -172,12 +172,12 @@ class BallotScene(Scene):
         self.deliver(Message(source, target, self._headers[source], frames.REPAIR, 0, body))
         self.run(0.005)
 
-    def _intercept(self, link, frame: bytes, *, control: bool = False) -> None:
+    def _intercept(self, link, frame: bytes) -> bytes | None:
         source, target = link.source.index, link.target.index
         header = self._headers[source] = frame[: frames.HEADER_BYTES]
         messages = [Message(source, target, header, *each) for each in frames.messages(frame)]
-        if passing := [message.packed() for message in messages if self._passes(message)]:
-            self._send(link, header + b"".join(passing), control=control)
+        passing = [message.packed() for message in messages if self._passes(message)]
+        return header + b"".join(passing) if passing else None
 
     def _passes(self, message: Message) -> bool:
         if any(trap.catches(message) for trap in self._traps):

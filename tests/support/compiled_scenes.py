@@ -1,7 +1,8 @@
 """A plugin of pytest that selects the scenes, so that CI can play them with compiled code in half of the time.
 
 A scene is a test of whole nodes under virtual time. Compiled code cannot be patched or subclassed, and ignores a
-replaced constant without an error. So a test that uses `monkeypatch`, or has the marker `sources`, is never selected.
+replaced `Final` constant without an error. So a test is not selected if it has the marker `sources`, or if it uses
+`monkeypatch` for anything but the other constants of a module.
 """
 
 from __future__ import annotations
@@ -13,29 +14,18 @@ from pathlib import Path
 
 import pytest
 
-from respkv.compilation import load_compiled
+from respkv.compilation import load_compiled, source_path
 
 ONLY, WITHOUT = "only", "without"
-CLUSTERS = {
-    "respkv.simulation.verdict",
-    "tests.simulation.scene",
-    "tests.simulation.sharded",
-    "tests.support.harness",
-    "tests.support.script",
-    "tests.support.simulated_node",
-}
-"""A file has scenes if it imports one of these modules, and none of `NEED_SOURCES`."""
-NEED_SOURCES = {
-    "gc",
-    "tracemalloc",
-    "tests.coordinator.lab",
-    "tests.simulation.ballot_scene",
-    "tests.simulation.planted",
-    "tests.support.keyspace_alone",
-    "tests.support.leaders",
-}
+ROOT = Path(__file__).parents[2]
+CLUSTERS = {"respkv.simulation.verdict", "respkv.simulation.world", "tests.support.harness"}
+"""A file has scenes if it or its support files import one of these modules, and none of `NEED_SOURCES`."""
+NEED_SOURCES = {"gc", "tracemalloc", "tests.coordinator.lab", "tests.simulation.planted"}
 """These modules patch, subclass or inspect the code of a node."""
 _IMPORTED = re.compile(r"^(?:from|import) ([\w.]+)", re.MULTILINE)
+_TEST = re.compile(r"^(?:async )?def (test_\w+)\(.*\n(?:[ )].*\n|\n)*", re.MULTILINE)
+_PATCH = re.compile(r"""\.(?:set|del)attr\((?:(\w+), "(\w+)"|"([\w.]+)\.(\w+)")?""")
+"""Its groups are a variable and the name of an attribute, or the full name of a module and that of an attribute."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -50,14 +40,38 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 
 
 @cache
+def _imports(path: Path) -> set[str]:
+    """Return the modules that a file imports, also through other files of the tests."""
+    names = set(_IMPORTED.findall(path.read_text())) if path.suffix == ".py" and path.is_file() else set()
+    return names.union(
+        *(_imports(ROOT / f"{name.replace('.', '/')}.py") for name in names if name.startswith("tests."))
+    )
+
+
 def _has_scenes(path: Path) -> bool:
-    imported = set(_IMPORTED.findall(path.read_text()))
-    return bool(imported & CLUSTERS) and not imported & NEED_SOURCES
+    return bool(_imports(path) & CLUSTERS) and not _imports(path) & NEED_SOURCES
 
 
-def _is_scene(item: pytest.Item) -> bool:
-    needs_sources = "monkeypatch" in item.fixturenames or item.get_closest_marker("sources")
-    return _has_scenes(item.path) and not needs_sources and not item.get_closest_marker("cluster")
+def _is_replaceable(module: str, name: str) -> bool:
+    """Return whether a module of respkv defines a constant without `Final`. Compiled code looks it up each time."""
+    if not (module.startswith("respkv.") and name.isupper() and source_path(module).is_file()):
+        return False
+    return bool(re.search(rf"^(\w+, )*{name}(, \w+)* = ", source_path(module).read_text(), re.MULTILINE))
+
+
+def _patches_code(item: pytest.Function) -> bool:
+    """Look at the text of the test, and at all that is not a test in its file."""
+    text = _TEST.sub(lambda test: test[0] * (test[1] == item.originalname), item.path.read_text())
+    return not all(
+        _is_replaceable(module or getattr(vars(item.module).get(variable), "__name__", ""), name or name_in_module)
+        for variable, name, module, name_in_module in _PATCH.findall(text)
+    )
+
+
+def _is_scene(item: pytest.Function) -> bool:
+    if not _has_scenes(item.path) or any(map(item.get_closest_marker, ("sources", "cluster", "release"))):
+        return False
+    return "monkeypatch" not in item.fixturenames or not _patches_code(item)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -75,11 +89,17 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
-    """Fail a compiled scene that patches without the fixture, because its patch may have no effect."""
+    """Fail a compiled scene if a patch may have no effect. `_patches_code` does not see those in other files."""
     if item.config.getoption("compiled_scenes") != ONLY:
         return (yield)
+    replace = pytest.MonkeyPatch.setattr
+
+    def replace_constant(self, target, *arguments, **options):
+        names = target.rsplit(".", 1) if isinstance(target, str) else (getattr(target, "__name__", ""), arguments[0])
+        if not _is_replaceable(*names):
+            pytest.fail("this test needs the marker `sources`")
+        replace(self, target, *arguments, **options)
+
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(
-            pytest.MonkeyPatch, "setattr", lambda *_, **__: pytest.fail("this test needs the marker `sources`")
-        )
+        patch.setattr(pytest.MonkeyPatch, "setattr", replace_constant)
         return (yield)

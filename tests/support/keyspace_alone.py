@@ -10,11 +10,12 @@ from respkv.engine.table import find
 from respkv.errors import ClientError
 from respkv.formats import BASE, NEWEST, FixedFeatures
 from respkv.keyspace.actor import LocalActor
-from respkv.keyspace.host import Host
 from respkv.keyspace.keyspace import Keyspace
 from respkv.keyspace.limits import Limits
 from respkv.keyspace.resets import Resets
 from respkv.keyspace.rules import OneLeader
+from respkv.leader.host import CommandHost
+from respkv.leader.reservations import Reservations
 from respkv.metrics import KeyStatistics
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
@@ -22,11 +23,6 @@ from respkv.versions.clock import HybridClock
 from respkv.versions.records import identity
 
 ACTOR = b"actor--1"
-
-
-class Alone(Host):
-    def place_in(self, partition: int) -> int:
-        return 0
 
 
 def resets_alone() -> Resets:
@@ -54,7 +50,7 @@ class Leader:
             rng=random.Random(1),
             rules=OneLeader(resets_alone()),
             features=FixedFeatures(NEWEST),
-            host=Alone(),
+            host=CommandHost(place_in=lambda _: 0, reservations=Reservations(self.turn)),
             limits=Limits(),
         )
         self.at(wall_ms)
