@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import gc
 import os
+import re
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,8 +18,9 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from respkv.compilation import SWITCH, compiled_folder
+from tests.support.quick_limits import QuickLimits
 from tests.support.stock import stock_server
-from tests.support.timing import Timing
+from tests.support.timing import Stopwatch, Timing
 from tools.cluster.forks import wants_compiled
 from tools.cluster.harness import Cluster, running_cluster, wait_until
 from tools.programs import LARGE_CLIENTS, advice, find
@@ -50,10 +52,12 @@ settings.load_profile("seeded")
 gc.set_threshold(20_000, 10, 10)
 
 NICENESS = 10
+GROUPED_FILES_MIN = 50
 QUICK_EXAMPLES_DIVISOR = 10
 QUICK_EXAMPLES_MIN = 5
 STOCK_DIRECTIVES = ("--proto-max-bulk-len", "64mb")
 """The limit decides about errors, so it is that of respkv."""
+ALL_SLOW = re.compile(r"^pytestmark = .*mark\.slow\b", re.MULTILINE)
 SHARES_CLUSTER = pytest.StashKey[bool]()
 """Whether any test of the same file uses the shared cluster."""
 SHARED_CLUSTER = pytest.StashKey[Cluster]()
@@ -61,11 +65,19 @@ SHARED_CLUSTER = pytest.StashKey[Cluster]()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--require-programs", action="store_true", help="fail the tests that need a missing program")
-    parser.addoption("--timing", action="store_true", help="show the time of each worker and folder")
+    parser.addoption("--timing", action="store_true", help="show the files that take the most CPU time")
+
+
+def is_quick_run(config: pytest.Config) -> bool:
+    return config.getoption("markexpr") == "not slow"
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    if config.getoption("timing"):
+    config.pluginmanager.register(Stopwatch())
+    config.pluginmanager.register(QuickLimits(is_quick=is_quick_run(config)))
+    # xdist would begin with the largest groups, and not with the real nodes.
+    config.option.loadscopereorder = False
+    if config.getoption("timing") and not hasattr(config, "workerinput"):
         config.pluginmanager.register(Timing())
     if config.getoption("hypothesis_profile") != "explore":
         # Hypothesis also draws the constants of all imported modules. Its examples would then depend on which tests a
@@ -78,14 +90,18 @@ def pytest_sessionstart() -> None:
         raise pytest.UsageError(f"{SWITCH} asks for compiled nodes, but these sources are not: run `respkv compile`")
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spare the quick run the import of files that have only slow tests."""
+    is_candidate = is_quick_run(config) and collection_path.match("test_*.py")
+    return True if is_candidate and ALL_SLOW.search(collection_path.read_text()) else None
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     mark_slow_cases(items)
-    is_quick = config.getoption("markexpr") == "not slow"
-    if is_quick:
+    if is_quick_run(config):
         play_fewer_examples(items)
-    # In a whole run, real nodes are half of the work, so all workers begin with them.
-    group_real_nodes(items, by_file=not is_quick)
+    group_tests(items)
 
 
 def mark_slow_cases(items: list[pytest.Item]) -> None:
@@ -108,20 +124,26 @@ def play_fewer_examples(items: list[pytest.Item]) -> None:
             test._hypothesis_internal_use_settings = settings(full, max_examples=count)
 
 
-def group_real_nodes(items: list[pytest.Item], *, by_file: bool) -> None:
+def group_tests(items: list[pytest.Item]) -> None:
     """Let tests with real nodes come first, and keep those with the shared cluster together on one worker.
 
-    The others join that group, unless each file is to be a group of its own.
+    In a large run, each other file stays on one worker too, so that its fixtures and caches are built only once.
     """
     sharing = {item.path for item in items if "shared_cluster" in getattr(item, "fixturenames", ())}
-    items.sort(key=lambda item: (not item.get_closest_marker("cluster"), item.path not in sharing))
+    is_large = len({item.path for item in items}) >= GROUPED_FILES_MIN
+    items.sort(key=lambda item: (not item.get_closest_marker("cluster"), item.path not in sharing, _is_apart(item)))
     for item in items:
         item.stash[SHARES_CLUSTER] = item.path in sharing
+        file = f"{item.path.parent.name}.{item.path.stem}"
         if item.get_closest_marker("cluster"):
-            is_apart = by_file and item.path not in sharing
-            item.add_marker(
-                pytest.mark.xdist_group(f"{item.path.parent.name}.{item.path.stem}" if is_apart else "cluster")
-            )
+            item.add_marker(pytest.mark.xdist_group("cluster" if item.path in sharing else f"cluster.{file}"))
+        elif is_large and not _is_apart(item):
+            item.add_marker(pytest.mark.xdist_group(file))
+
+
+def _is_apart(item: pytest.Item) -> bool:
+    """A file of seeds takes minutes. Its tests come last, one by one, so that all workers end at the same time."""
+    return item.path.parent.name == "simulation"
 
 
 def pytest_collection_finish() -> None:
@@ -162,6 +184,14 @@ def shared_cluster(tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytes
     with running_cluster(tmp_path_factory.mktemp("cluster"), count=5) as found:
         pytestconfig.stash[SHARED_CLUSTER] = found
         yield found
+
+
+@pytest.fixture(scope="module", autouse="GUARDS_FOLDER" in os.environ)
+def _own_processes(pytestconfig: pytest.Config) -> None:
+    """For `tools/guards.py`, restart the shared cluster: the lines of a process count for the file that started it."""
+    if SHARED_CLUSTER in pytestconfig.stash and (shared := pytestconfig.stash[SHARED_CLUSTER]).running:
+        shared.kill_all()
+        shared.start()
 
 
 @pytest.fixture

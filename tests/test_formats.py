@@ -59,6 +59,7 @@ def compares(source: str) -> bool:
     return False
 
 
+@pytest.mark.slow
 def test_only_the_ring_the_handshake_and_the_switch_compare_formats() -> None:
     sources = {path.relative_to(PACKAGE).as_posix(): path.read_text() for path in PACKAGE.rglob("*.py")}
     found = {name for name, text in sources.items() if MENTION.search(text) and compares(text)}

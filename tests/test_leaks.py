@@ -29,12 +29,14 @@ def test_look_ups_in_the_cache_of_the_tables_lose_no_memory() -> None:
     assert len(re.findall(r"^ok +rocksdict +get_cached", done.stdout, re.MULTILINE)) == 9
 
 
+@pytest.mark.release
 def test_the_smallest_allocation_is_found() -> None:
     malloc = ctypes.CDLL(None).malloc
     assert measure(CallPath("leak", lambda: malloc(1)), calls_max=200_000, processor_s=60).is_leak
 
 
 @pytest.mark.parametrize("library", [pytest.param(name, marks=PROGRAMS.get(name, ())) for name in LIBRARIES])
+@pytest.mark.release
 def test_each_call_takes_the_path_that_it_names(library: str, tmp_path: Path) -> None:
     """The calls check their results and their errors themselves."""
     names = []

@@ -362,6 +362,7 @@ def test_functions_in_tables_exist() -> None:
     assert [row for row in rows if f"def {row[1]}(" not in (ROOT / "respkv" / row[0]).read_text()] == []
 
 
+@pytest.mark.slow
 def test_comments_and_messages_point_to_pages_of_the_manual() -> None:
     mention = re.compile(rf"\b(?:{'|'.join(FOLDERS[1:])})/[\w/-]+\.md(?:#[\w-]+)?")
     mentions = [

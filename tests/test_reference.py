@@ -8,6 +8,8 @@ import inspect
 import re
 from collections.abc import Iterator
 
+import pytest
+
 from respkv.engine.spec import Command
 from respkv.engine.table import all_entries
 from respkv.errors import Outcome
@@ -48,6 +50,7 @@ def first_column_of_errors() -> str:
     return "".join(re.findall(r"^\|([^|]+)\|", (ROOT / "docs/reference/errors.md").read_text(), re.MULTILINE))
 
 
+@pytest.mark.slow
 def test_the_page_of_errors_has_exactly_the_words_that_clients_can_get() -> None:
     likely = [source for source in sources() if re.search(r'code ?= ?"|b"-[A-Z]', source)]  # parsing all takes seconds
     raised = {word for source in likely for word in error_words(ast.parse(source))}

@@ -47,6 +47,7 @@ def test_names_are_unique_and_refer_to_cases():
     assert {name for name, _ in (*table.GOALS, *table.WITHOUT_FLOOR)} | set(table.LEVEL) <= set(CASES)
 
 
+@pytest.mark.slow
 def test_each_case_runs_without_an_error_and_keeps_the_size_of_its_keys():
     world = World(3)
     clients, ask = clients_of(world), world.connect()

@@ -1,12 +1,13 @@
 """Run the checks of the project, for `tools/test`. A failed check does not stop the others.
 
-Tests with the marker `slow` run only with `--all` or a path. `selection` finds the tests for a source file.
-`--stage=NAME` runs one part of `--all`. All other arguments go to pytest, which ends with a list of the ten slowest
-tests.
+Tests with the marker `slow` run only with `--slow`, `--all` or a path. `--all` adds those with the marker `release`.
+`selection` finds the tests for a source file. `--stage=NAME` runs one part of `--all`. All other arguments go to
+pytest, which ends with a list of the ten slowest tests.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import subprocess
 import sys
@@ -18,22 +19,29 @@ from respkv.compilation import SWITCH
 from tools.selection import SelectionError, select
 
 BIN = Path(sys.executable).parent
-STATIC_STEPS = {
-    "format": ["ruff", "format", "--check", "--quiet", "."],
-    "lint": ["ruff", "check", "--quiet", "."],
+PYTEST = [sys.executable, "-m", "pytest"]
+STATIC_TESTS = ["tests/test_tidy.py", "tests/test_layout.py"]
+"""They parse all files, so they share one process."""
+FIRST_STEPS = {"format": ["ruff", "format", "--check", "--quiet", "."], "lint": ["ruff", "check", "--quiet", "."]}
+BACKGROUND_STEPS = {
     "import contracts": ["lint-imports"],
+    "layout": ["python", "-m", "pytest", "--quiet", "--noconftest", "-p", "no:cacheprovider", *STATIC_TESTS],
+    "types": ["mypy"],
 }
+"""They take from seconds to a minute, so they run while the tests wait for their nodes."""
 ON_WORKERS = ["-n", "3", "--dist", "loadgroup"]
 """Options of pytest-xdist. Tests with real nodes often wait, so three workers keep two cores busy. `tests/conftest.py`
 makes the groups."""
 SHOW_SLOWEST = "--durations=10"
-ALL = "--all"
+SLOW, ALL = "--slow", "--all"
 STAGE = "--stage="
 STATIC = "static"
+QUICK = ["-m", "not slow"]
 TEST_STAGES = {
-    "unit": ["--compiled-scenes=without", "-m", "not cluster"],
-    "real-nodes": ["--compiled-scenes=without", "-m", "cluster"],
+    "unit": ["--compiled-scenes=without", "-m", "not cluster and not release"],
+    "real-nodes": ["--compiled-scenes=without", "-m", "cluster and not release"],
     "scenes": ["--compiled-scenes=only"],
+    "release": ["-m", "release"],
 }
 """Options of pytest. Each test is in exactly one stage. `.ci/run` has the same names."""
 EXIT_USAGE = 2
@@ -55,21 +63,28 @@ def has_passed(name: str, check: subprocess.Popen[str]) -> bool:
 def run_pytest(name: str, options: list[str]) -> int:
     """Run pytest and return its exit code."""
     started = time.monotonic()
-    # The tests start many nodes. From cached bytecode, each starts in less than half of the time.
-    environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
-    code = subprocess.run([sys.executable, "-m", "pytest", *options], check=False, env=environment).returncode
+    ignored = [f"--ignore={test}" for test in STATIC_TESTS]
+    code = subprocess.run([*PYTEST, *ON_WORKERS, SHOW_SLOWEST, *ignored, *options], check=False).returncode
     verdict = {0: "ok", EXIT_NO_TESTS: "none selected"}.get(code, f"FAILED (exit code {code})")
     print(f"{name:<18}{verdict}  {time.monotonic() - started:.1f} s", flush=True)
     return code
 
 
+def run_quick_tests(arguments: list[str]) -> int:
+    print(f"tests, without the slow ones ({SLOW} adds them)", flush=True)
+    if not Path(".pytest_cache").exists():
+        # Otherwise each worker of a first run would compile the same files to bytecode.
+        subprocess.run([*PYTEST, "--collect-only", "-qq", *QUICK], capture_output=True, check=False)
+    return run_pytest("tests", [*QUICK, *arguments])
+
+
 def run_tests(arguments: list[str], *, has_paths: bool) -> int:
     """Run the selected tests, and return an exit code of pytest."""
-    is_quick = ALL not in arguments and not has_paths
-    print(f"tests, without the slow ones ({ALL} adds them)" if is_quick else "tests", flush=True)
-    selection = ["-m", "not slow"] if is_quick else ["--timing"] if ALL in arguments else []
-    options = [*ON_WORKERS, SHOW_SLOWEST, *selection, *(argument for argument in arguments if argument != ALL)]
-    if ALL not in arguments or os.environ.get(SWITCH, "no") == "no":
+    options = [argument for argument in arguments if argument not in {SLOW, ALL}]
+    if options == arguments:
+        return run_pytest("tests", options) if has_paths else run_quick_tests(options)
+    options = ["--timing", *([] if ALL in arguments else ["-m", "not release"]), *options]
+    if os.environ.get(SWITCH, "no") == "no":
         return run_pytest("tests", options)
     # A process loads either the sources or the compiled code.
     codes = [run_pytest("tests", [*options, "--compiled-scenes=without"])]
@@ -79,14 +94,16 @@ def run_tests(arguments: list[str], *, has_paths: bool) -> int:
 
 def run_checks(tests: Callable[[], int]) -> int:
     """Run the static checks and some tests. Return the exit code of pytest, or 1 if only another check failed."""
-    # Without its cache, mypy takes most of a minute. So it runs while the tests wait for their nodes.
-    with start_check("nice", "-n", "19", BIN / "mypy") as types:
+    with contextlib.ExitStack() as stack:
+        running = {
+            name: stack.enter_context(start_check("nice", "-n", "10", BIN / step[0], *step[1:]))
+            for name, step in BACKGROUND_STEPS.items()
+        }
         failed = [
-            name for name, step in STATIC_STEPS.items() if not has_passed(name, start_check(BIN / step[0], *step[1:]))
+            name for name, step in FIRST_STEPS.items() if not has_passed(name, start_check(BIN / step[0], *step[1:]))
         ]
         code = tests()
-        if not has_passed("types", types):
-            failed.append("types")
+        failed += [name for name, check in running.items() if not has_passed(name, check)]
     if failed:
         print(f"failed besides the tests: {', '.join(failed)}")
     return code or int(bool(failed))
@@ -99,8 +116,8 @@ def run_stage(stage: str, arguments: list[str]) -> int:
     if stage not in TEST_STAGES:
         print(f"unknown stage '{stage}': choose one of {', '.join([STATIC, *TEST_STAGES])}", file=sys.stderr)
         return EXIT_USAGE
-    others = [argument for argument in arguments if argument != ALL]
-    return run_pytest(stage, [*ON_WORKERS, SHOW_SLOWEST, "--timing", *TEST_STAGES[stage], *others])
+    others = [argument for argument in arguments if argument not in {SLOW, ALL}]
+    return run_pytest(stage, ["--timing", *TEST_STAGES[stage], *others])
 
 
 def main(arguments: list[str]) -> int:
@@ -116,6 +133,8 @@ def main(arguments: list[str]) -> int:
 
 
 if __name__ == "__main__":
+    # The tests start many nodes. From cached bytecode, each starts in less than half of the time.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     try:
         sys.exit(main(sys.argv[1:]))
     except KeyboardInterrupt:

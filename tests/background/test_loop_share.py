@@ -146,6 +146,7 @@ def anti_entropy() -> tuple[World, IsDone]:
     return world, lambda: world.nodes[1].store.keys_count() > LONE_COUNT
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("begin", "within_s"),
     [

@@ -129,6 +129,7 @@ def test_sorted_keys_are_dropped_when_nobody_reads_them() -> None:
     assert not reader._orders
 
 
+@pytest.mark.slow
 def test_node_does_not_remember_every_absent_key_that_clients_ask_for() -> None:
     world, _, _ = filled(10)
     process = world.processes[0]

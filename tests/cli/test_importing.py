@@ -344,6 +344,7 @@ def test_ctrl_c_of_a_restore_or_an_import_says_whether_keys_were_written(
         assert target.dbsize() == count, step
 
 
+@pytest.mark.slow
 def test_a_backup_asks_only_on_a_terminal_before_it_destroys_a_file(
     target: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -42,6 +42,7 @@ def shown(proposal: Proposal, capsys: pytest.CaptureFixture[str]) -> list[list[s
     return [line.split() for line in capsys.readouterr().out.splitlines()]
 
 
+@pytest.mark.slow
 def test_nodes_leave_by_a_plan_and_can_be_forgotten(capsys: pytest.CaptureFixture[str]) -> None:
     world = World(4)
     client = Client(world)
@@ -255,6 +256,7 @@ def test_nodes_with_the_only_copies_are_not_advised_to_leave(capsys: pytest.Capt
     assert said.endswith("leave and are down. That data is lost unless one returns")
 
 
+@pytest.mark.slow
 def test_a_weight_gives_a_node_the_share_that_the_plan_shows(capsys: pytest.CaptureFixture[str]) -> None:
     world = World(3, replication_factor="1")
     client, node = Client(world), world.addresses[0].node
@@ -270,6 +272,7 @@ def test_a_weight_gives_a_node_the_share_that_the_plan_shows(capsys: pytest.Capt
     assert [line[2] for line in shown(weight(client, node, 1), capsys) if "127.0.0.1:7001" in line] == [planned]
 
 
+@pytest.mark.slow
 def test_weight_and_rebuild_notice_that_a_node_is_down_or_has_left(capsys: pytest.CaptureFixture[str]) -> None:
     world = World(4)
     client, node = Client(world), world.addresses[3].node

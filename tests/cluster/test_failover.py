@@ -40,7 +40,7 @@ def increments(scene, key, indexes, *, rounds):
     return [reader.replies[0] for reader in readers if isinstance(reader.replies[0], int)]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", sorted(PROMISES))
 def test_healthy_nodes_serve_during_a_fault(fault):
     regions = tuple(OF_REGIONS[fault][0].split()) if fault in OF_REGIONS else ()

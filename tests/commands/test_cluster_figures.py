@@ -35,6 +35,7 @@ def fill(client):
     return {0: (100, 0)} | dict.fromkeys(range(1, 16), (1, 0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("down", [(), (4,)])
 def test_the_standalone_port_lists_every_database_right_after_the_write(down):
     world = world_of(5, db7_consistency="linearizable", db8_consistency="linearizable")
@@ -50,6 +51,7 @@ def test_the_standalone_port_lists_every_database_right_after_the_write(down):
     assert listed(client, "keyspace") == {}
 
 
+@pytest.mark.slow
 def test_a_plain_info_lists_every_database_without_waiting_for_another_node():
     world = world_of(5)
     writer, client = world.connect(1), world.connect(0, port=STANDALONE)
@@ -63,6 +65,7 @@ def test_a_plain_info_lists_every_database_without_waiting_for_another_node():
     assert world.now == before
 
 
+@pytest.mark.slow
 def test_a_database_whose_replicas_are_all_down_stays_listed():
     world = world_of(5)
     expected = fill(world.connect(0))
@@ -75,6 +78,7 @@ def test_a_database_whose_replicas_are_all_down_stays_listed():
         world.run(10)
 
 
+@pytest.mark.slow
 def test_status_does_not_count_the_copies_of_fallbacks():
     world, whole = World(5), World(5)
     world.crash(3)
@@ -107,6 +111,7 @@ def test_paused_clients_count_as_blocked():
         assert info(admin, "clients")["blocked_clients"] == "0"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("skew_ms", [-86_400_000, 86_400_000])
 def test_the_uptime_of_a_node_that_started_with_a_wrong_clock(skew_ms):
     scene = Scene(nodes=3)

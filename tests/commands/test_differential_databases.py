@@ -79,7 +79,7 @@ def compare(ours, theirs, *, seed, packets_count, is_distributed):
         assert contents(ours, database) == contents(theirs, database)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(("nodes", "spread"), [(1, "yes"), (3, "no"), (5, "yes")])
 def test_random_commands_over_several_databases_get_the_replies_of_redis(tmp_path, nodes, spread):
     world = World(nodes, epoch_ms=time.time_ns() // 1_000_000, cluster_enabled=spread)

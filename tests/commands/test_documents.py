@@ -86,6 +86,7 @@ def outcome(line: str) -> str:
 SECTIONS = (DATA / "documents.txt").read_text().split("\n\n")[1:]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("section", SECTIONS, ids=lambda section: section.partition("\n")[0][2:40])
 def test_replies_and_changes(section):
     lines = [line for line in section.splitlines() if not line.startswith("#")]
@@ -234,7 +235,7 @@ def test_a_script_that_meets_a_limit_of_respkv_is_undone():
     )
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("database", [0, 1])
 def test_mget_and_mset_take_keys_of_all_partitions(database):
     world = World(5)

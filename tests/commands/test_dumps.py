@@ -221,6 +221,7 @@ def test_options_and_errors_are_those_of_redis(stock: Path, commands: list[Comma
     compare(stock, commands, resp=2)
 
 
+@pytest.mark.slow
 def test_the_expiry_counts_from_now_or_is_a_date() -> None:
     leader = Leader()
     for payload in payloads[:2]:

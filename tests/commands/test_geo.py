@@ -83,6 +83,7 @@ def test_places_are_those_of_redis(stock: Path, commands: list[Command], resp: i
     compare(stock, [*start(), *commands], resp=resp)
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 def test_searches_all_over_the_world_find_what_redis_finds(stock: Path) -> None:
     rng = random.Random(2)

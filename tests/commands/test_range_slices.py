@@ -121,6 +121,7 @@ def test_two_removals_count_each_member_once() -> None:
     assert sum(int(client.replies(1)[1:]) for client in clients) == REMOVED
 
 
+@pytest.mark.slow
 def test_a_pipeline_that_never_drains_keeps_no_finished_removals() -> None:
     world = filled(4, maxmemory="100mb")
     client = client_at(world, "other")

@@ -23,6 +23,7 @@ def lines_of(capsys, *parts):
     return [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
 
 
+@pytest.mark.slow
 def test_each_region_has_its_own_shares_copies_leaders_and_keys():
     scene = Scene(regions="eu eu eu eu us us")
     scene.ask(0, "CONFIG SET db2-consistency linearizable")

@@ -36,6 +36,7 @@ def ask(client: Connection | StockConnection, section: list[Command], *, at_once
     return replies
 
 
+@pytest.mark.slow_cases
 @pytest.mark.stock("redis-server")
 @pytest.mark.parametrize("at_once", [False, True], ids=["one by one", "at once"])
 @pytest.mark.parametrize("protocol", [2, 3])

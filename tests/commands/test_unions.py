@@ -109,6 +109,7 @@ def test_commands_on_whole_values_see_a_string(line):
     leader.end_turn()
 
 
+@pytest.mark.slow
 def test_a_script_in_a_thread_leaves_cells_that_merge():
     world = with_slow_scripts(3)
     client = world.connect()

@@ -93,6 +93,7 @@ def lines_with_outcomes(source: str) -> list[int]:
     ]
 
 
+@pytest.mark.slow
 def test_only_errors_py_has_the_words_of_outcomes() -> None:
     found = [
         f"{path.relative_to(PACKAGE)}:{line}"

@@ -108,8 +108,8 @@ def cells_in(trip: list[Any]) -> int:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("consistency", ["available", "linearizable"])
-@pytest.mark.slow_cases
 def test_each_type_arrives_in_small_pieces_as_with_one_restore(consistency: str) -> None:
     scene = Scene(nodes=2, directives={"db1-consistency": consistency, "notify-keyspace-events": "KA"})
     target, other = Target(scene, database=1), Target(scene, 1, database=1)

@@ -39,7 +39,7 @@ class CellByCell(History):
             part.copy_from(original)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [SET, SORTED_SET, HASH, LIST], ids=["set", "sorted set", "hash", "list"])
 def test_bulk_loads_equal_single_writes(kind: int, monkeypatch: pytest.MonkeyPatch) -> None:
     loads: Counter[str] = Counter()

@@ -76,7 +76,7 @@ def freeze(scene: Scene) -> None:
     scene.run(3.0)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("from_tables", [False, True])
 def test_restart_of_all_nodes(*, from_tables: bool) -> None:
     scene = Scene()

@@ -195,6 +195,7 @@ class Cut:
         self.copies[place] = self.copies[other] = found
 
 
+@pytest.mark.slow
 def test_what_is_written_after_all_expiries_is_kept() -> None:
     for seed in range(2000):
         cut = Cut(seed)

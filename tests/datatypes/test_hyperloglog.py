@@ -56,6 +56,7 @@ def with_elements_by_unpacking(value: bytes, elements: list[bytes]) -> bytes | N
     return None if after == before else packed(after, dense=is_dense(value))
 
 
+@pytest.mark.slow
 def test_adding_to_the_packed_form_gives_the_bytes_of_unpacking() -> None:
     """The value grows from empty to dense."""
     rng, value = random.Random(1), packed(EMPTY, dense=False)
@@ -73,6 +74,7 @@ def sparse_codes(value: int, count: int, *, is_long: bool = False) -> bytes:
     return (0x4000 | count - 1).to_bytes(2, "big") if is_long or count > 64 else bytes([count - 1])
 
 
+@pytest.mark.slow
 def test_runs_around_a_changed_register_are_split_and_joined_as_by_packing() -> None:
     """Half of the values have runs that are divided differently, and all have a cached estimate, as from Redis."""
     rng, header = random.Random(2), b"HYLL\1\0\0\0" + bytes(8)

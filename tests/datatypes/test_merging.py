@@ -78,6 +78,7 @@ def values(record: bytes) -> object:
     ]
 
 
+@pytest.mark.slow
 def test_collapsed_copy_wins_over_one_that_was_not_collapsed() -> None:
     compared = 0
     for seed in range(400):

@@ -16,6 +16,7 @@ from tests.support.leaders import Peer
 SCORES = (-math.inf, -2.0, -0.5, 0.0, 1e-300, 2.0, math.inf)
 
 
+@pytest.mark.slow
 def test_a_ranking_is_a_sorted_list(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 6)
     monkeypatch.setattr(directory, "UNITS_MAX", 3)

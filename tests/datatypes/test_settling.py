@@ -70,7 +70,7 @@ class SettlingTwins(Twins):
         assert contents(reduce(merge, self.rng.sample(everything, k=len(everything)))) == contents(whole)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @KINDS
 def test_histories_with_and_without_settling_look_the_same(kind: int) -> None:
     settled_count = 0

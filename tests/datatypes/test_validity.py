@@ -96,6 +96,7 @@ def test_both_ways_to_merge_agree_on_every_list_of_overwritten_versions_that_is_
     assert accepted == 14
 
 
+@pytest.mark.slow
 def test_quick_check_of_counters_accepts_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
     rng, record = random.Random(1), b""
     accepted: list[bytes] = []

@@ -281,6 +281,7 @@ def test_a_wait_keeps_its_place_while_it_is_renewed(apart_s: float) -> None:
         assert [client.take() for client in clients] == [bulks("q", str(number)) for number in range(3)]
 
 
+@pytest.mark.slow
 def test_the_place_of_a_wait_that_does_not_come_back_is_given_up() -> None:
     world = World(3)
     index = world.leader_of(b"q")

@@ -41,6 +41,7 @@ def connect(scene: Scene, *lines: str) -> Listener:
     return client
 
 
+@pytest.mark.slow
 def test_only_logins_that_the_cluster_would_accept_outlast_the_join() -> None:
     scene = with_empty_node()
     closed = [
@@ -76,6 +77,7 @@ def test_only_logins_that_the_cluster_would_accept_outlast_the_join() -> None:
     assert str(queuing.call("EXEC")[0]).startswith("EXECABORT")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("login", ["PING", "AUTH app a"])
 def test_commands_that_wait_for_the_join_need_a_login_that_the_cluster_accepts(login: str) -> None:
     scene = with_empty_node()
@@ -112,6 +114,7 @@ def test_a_certificate_logs_in_as_the_user_that_the_cluster_has_for_it() -> None
     assert users == [node.context.users.get(b"app")]
 
 
+@pytest.mark.slow
 def test_a_node_takes_no_ring_before_the_users_of_its_cluster() -> None:
     scene, twin = with_empty_node(), with_empty_node()
     join(twin)

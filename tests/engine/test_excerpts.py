@@ -84,12 +84,14 @@ def frugal(world: Counting, client: Connection) -> Callable[..., object]:
     return call
 
 
+@pytest.mark.slow
 def test_each_node_replies_like_one_leader_and_fetches_no_large_key(expected) -> None:
     world = filled()
     for index in range(5):
         assert outcomes(frugal(world, world.connect(index))) == expected
 
 
+@pytest.mark.slow
 def test_a_leader_of_an_earlier_release_sends_whole_records(expected, monkeypatch) -> None:
     """The first round still reaches a leader of this release."""
     fetch = INTERNAL[FETCH]
@@ -98,6 +100,7 @@ def test_a_leader_of_an_earlier_release_sends_whole_records(expected, monkeypatc
     assert outcomes(without_copy(filled(), b"_ranked")) == expected
 
 
+@pytest.mark.slow
 def test_keys_larger_than_memory_are_read_in_a_few_sections(expected, monkeypatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 8)
     monkeypatch.setattr(sections, "SECTION_BYTES_MAX", 300)
@@ -143,6 +146,7 @@ def test_a_walked_key_may_be_large_itself(asked_bytes_max, monkeypatch) -> None:
     assert (world.sent_bytes - before < FEW_BYTES) == bool(asked_bytes_max)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     "line",
     [
@@ -179,6 +183,7 @@ def test_changing_keys_of_one_hash_tag_show_the_same_moment_and_are_not_fetched_
     assert max(lengths) < 1000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["ZINTERCARD 2 _apart _places", "GEORADIUS _places 90 0 1 km STORE _out"])
 def test_a_command_waits_for_a_reservation(line: str) -> None:
     world = filled()
@@ -207,6 +212,7 @@ def test_a_stored_result_has_the_event_of_its_command_and_no_expiry() -> None:
     assert [listener.receive()[-1] for _ in range(2)] == [b"zrangestore", b"del"]
 
 
+@pytest.mark.slow
 def test_each_region_reads_parts_of_a_key_that_both_write(monkeypatch) -> None:
     fetch, lengths, forms = INTERNAL[FETCH], [], set()
 

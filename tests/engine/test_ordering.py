@@ -63,6 +63,7 @@ def bulk(number: int | None) -> bytes:
     return b"$-1\r\n" if number is None else b"$%d\r\n%d\r\n" % (len(str(number)), number)
 
 
+@pytest.mark.slow
 def test_no_increment_is_lost_or_counted_twice() -> None:
     nodes = 3
     world = World(nodes, seed=nodes)

@@ -123,6 +123,7 @@ def test_no_reply_shows_a_later_write_that_has_no_quorum(monkeypatch: pytest.Mon
     assert client.output != b":2\r\n" or writer.output == b":1\r\n"
 
 
+@pytest.mark.slow
 def test_keys_of_one_hash_tag_show_the_same_moment() -> None:
     world, _ = filled()
     writer = world.connect(world.leader_of(b"{t}from"))

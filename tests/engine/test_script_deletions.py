@@ -59,6 +59,7 @@ def test_a_script_that_reuses_deleted_keys_finds_all_in_one_run(work: Counter[st
     assert work["runs"] == 2
 
 
+@pytest.mark.slow
 def test_a_script_that_runs_out_of_time_while_it_finds_keys_moves_to_a_thread_at_once(work: Counter[str]) -> None:
     scene, reader = with_pages(400)
     ticks = itertools.count()

@@ -47,6 +47,7 @@ def test_nodes_know_scripts_and_functions_after_restarts_and_after_being_down() 
         ]
 
 
+@pytest.mark.slow
 def test_a_script_finds_recent_values_of_undeclared_keys_after_its_first_write() -> None:
     """The leader had just returned. A script that took a job from a list then found no data of this job."""
     scene = Scene(nodes=5, directives={"handoff-rate-min": "1024", "handoff-rate-max": "1024"})

@@ -34,6 +34,7 @@ def move_to_disk(process: Process) -> None:
     node.scripts.clock = lambda: next(ticks) * 0.002
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("nodes", "database", "is_in_transaction"), [(1, 0, False), (3, 1, False), (1, 1, True), (1, 2, False)]
 )

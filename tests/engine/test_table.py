@@ -193,6 +193,7 @@ def sentences(texts: list[str]) -> set[str]:
     return {each.strip(" .").lower() for text in texts for each in re.split(r"\. |\n", text)} - {""}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "program", [pytest.param(each, marks=pytest.mark.stock(each)) for each in ("redis-8", "valkey-9")]
 )

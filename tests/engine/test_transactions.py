@@ -54,6 +54,7 @@ SCRIPTS = {
 }
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_conversation(name: str, nodes: int) -> None:

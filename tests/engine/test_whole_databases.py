@@ -125,6 +125,7 @@ def test_scripts_with_the_flag_no_cluster_run_only_where_keys_are_together():
         assert "no-cluster" in str(world.connect()("EVAL", script, *keys))
 
 
+@pytest.mark.slow
 def test_a_transaction_lists_keys_in_memory_and_on_disk():
     lines = [["SET", "new", 1], ["KEYS", "n*"], ["DBSIZE"]]
     assert execute(connect(World(3)), *lines) == [b"OK", [b"new"], 1]

@@ -131,6 +131,7 @@ def test_the_lines_have_every_command_that_writes_keys():
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "way", ["plain", *(pytest.param(way, marks=pytest.mark.slow) for way in ("MULTI", "short script", "long script"))]
 )

@@ -31,6 +31,7 @@ def test_a_short_wait_ends_soon_if_its_reply_is_lost(command: str, *, is_told: b
     assert scene.ask(0, f"RPUSH {key} 0", f"LLEN {key}") == [1, 1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_offer", [False, True])
 def test_a_queue_goes_on_while_the_node_of_a_worker_hangs(*, has_offer: bool) -> None:
     scene = Scene(nodes=5)

@@ -76,6 +76,7 @@ def test_a_node_that_returns_leads_only_when_it_has_caught_up(is_orderly):
     assert scene.node(first).linearizable.leaderships.takeovers_total == 2
 
 
+@pytest.mark.slow
 def test_replicas_that_are_behind_are_passed_over_when_the_leader_dies():
     queue = Queue(count=5, nodes=6)
     scene, (first, second, third, fourth, _) = queue.scene, queue.scene.replicas

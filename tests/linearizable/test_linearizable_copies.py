@@ -35,6 +35,7 @@ def delete_with_a_late_proposal(scene: BallotScene) -> Trap:
     return late
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shards", [0, pytest.param(4, marks=pytest.mark.slow)])
 def test_a_tombstone_stays_while_a_proposal_carries_the_deleted_value(shards: int) -> None:
     scene = BallotScene(shards=shards, directives=GRACE)

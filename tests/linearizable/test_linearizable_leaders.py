@@ -23,6 +23,7 @@ def lock_behind_the_leader(scene: BallotScene) -> None:
     assert scene.call(b, "SET lock b NX") == OK
 
 
+@pytest.mark.slow
 def test_a_later_proposal_of_a_deposed_leader_loses() -> None:
     scene = BallotScene()
     a, _, c = scene.replicas
@@ -73,6 +74,7 @@ def test_an_acknowledged_write_survives_a_power_cut_of_a_slow_disk() -> None:
     assert scene.call(c, "GET k") == b"v"
 
 
+@pytest.mark.slow
 def test_a_write_that_only_its_proposer_holds_is_decided_before_it_is_read() -> None:
     """The proposal of the second leader has the higher ballot, but the third one does not find it."""
     scene = BallotScene()
@@ -144,6 +146,7 @@ def test_nothing_builds_on_a_write_that_has_timed_out() -> None:
     assert scene.call(b, "GET k") == b"v"
 
 
+@pytest.mark.slow
 def test_a_proposal_that_no_other_replica_has_got_may_take_effect() -> None:
     scene = BallotScene()
     a, b, _ = scene.replicas
@@ -154,6 +157,7 @@ def test_a_proposal_that_no_other_replica_has_got_may_take_effect() -> None:
     assert (reply, scene.call(a, "GET k")) == ("TIMEOUT", b"v")
 
 
+@pytest.mark.slow
 def test_a_write_of_several_keys_takes_effect_whole() -> None:
     scene = BallotScene()
     a, b, c = scene.replicas
@@ -174,6 +178,7 @@ def test_an_expired_key_does_not_return_with_a_slower_clock() -> None:
     assert scene.call(b, "GET lock") is None
 
 
+@pytest.mark.slow
 def test_a_deposed_leader_does_not_say_that_a_list_has_stayed_empty() -> None:
     scene = BallotScene()
     a, b, c = scene.replicas
@@ -243,6 +248,7 @@ def test_an_equal_forwarded_version_does_not_confirm_a_deposed_leader() -> None:
     assert scene.call(c, "GET lock") == b"b"
 
 
+@pytest.mark.slow
 def test_a_blind_write_does_nothing_if_no_majority_answers_about_its_key() -> None:
     scene = BallotScene()
     a, b, c = scene.replicas

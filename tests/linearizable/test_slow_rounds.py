@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from respkv.consensus.ballots import Kind
 from respkv.transport import frames
 from tests.simulation.ballot_scene import BallotScene
 
 
+@pytest.mark.slow
 def test_a_late_write_is_finished_without_another_takeover():
     scene = BallotScene()
     leader = scene.replicas[0]

@@ -95,6 +95,7 @@ def test_a_concurrent_change_does_not_bring_back_a_deleted_user(deleting: int, c
 # --- Without a majority.
 
 
+@pytest.mark.slow
 def test_a_node_that_is_cut_off_cannot_bring_back_a_revoked_password() -> None:
     scene = with_app()
     isolate(scene)
@@ -117,6 +118,7 @@ def test_the_shared_password_cannot_be_set_without_a_majority() -> None:
     assert accepted(scene, "default") == ["new", "new", "old"]
 
 
+@pytest.mark.slow
 def test_a_minority_can_delete_a_user() -> None:
     scene = with_app()
     isolate(scene)
@@ -154,6 +156,7 @@ def test_of_two_nodes_the_older_one_is_the_majority(*, is_older: bool, reply: st
     assert accepted(scene) == [password] * 2
 
 
+@pytest.mark.slow
 def test_one_of_two_equal_regions_can_lock_an_intruder_out_and_let_an_operator_in() -> None:
     scene = with_app(regions="eu eu us us")
     scene.cut(*scene.around("us"))
@@ -185,6 +188,7 @@ def test_a_node_that_was_down_closes_a_revoked_login_before_it_serves_later_data
     assert not intruder.is_open
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("breaks", [False, True])
 @pytest.mark.parametrize("rules", ["<old", "off"])
 def test_a_node_that_was_cut_off_closes_a_revoked_login_before_later_messages(rules: str, *, breaks: bool) -> None:
@@ -201,6 +205,7 @@ def test_a_node_that_was_cut_off_closes_a_revoked_login_before_later_messages(ru
     assert (other.is_open, set(other.texts())) == (True, {b"later"})
 
 
+@pytest.mark.slow
 def test_a_node_that_was_cut_off_closes_the_certificate_login_of_a_user_that_is_off() -> None:
     scene = with_app()
     assert scene.ask(0, f"ACL SETUSER machine on {ALL}", f"ACL SETUSER kept on >old {ALL}") == [b"OK"] * 2
@@ -231,6 +236,7 @@ def test_a_revocation_that_arrives_in_time_closes_nothing(rules: str) -> None:
 # --- Edited files.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("commanded", [0, 2])
 def test_the_rest_of_a_rolling_edit_does_not_undo_a_command(tmp_path, commanded: int) -> None:
     common = f"{ADMIN}; edit-quorum majority"

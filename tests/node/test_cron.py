@@ -7,6 +7,7 @@ from respkv.node.node import SLACK_S
 from tests.support.harness import World
 
 
+@pytest.mark.slow
 def test_nodes_publish_their_size() -> None:
     world = World(3)
     client = world.connect()

@@ -27,6 +27,7 @@ def users(members: Members) -> list[str]:
 # --- How many members it takes.
 
 
+@pytest.mark.slow
 def test_by_default_one_restart_is_enough(tmp_path):
     members = Members(tmp_path, "w all; r all; user app on >first; user old on >first")
     members.start(1, "w one; user app on >second; user new on >first")
@@ -39,6 +40,7 @@ def test_by_default_one_restart_is_enough(tmp_path):
     assert (members.value(), members.value("read-quorum"), users(members)) == ("2", "quorum", ["app", "new"])
 
 
+@pytest.mark.slow
 def test_with_the_majority_an_edit_waits_for_most_members_and_can_be_rolled_back(tmp_path):
     first, second = f"{MAJORITY}; w all; user app on >first", "edit-quorum one; w one; user app on >second"
     members = Members(tmp_path, first)
@@ -64,7 +66,7 @@ def test_a_single_node_has_applied_its_edit_before_its_first_turn(tmp_path, quor
     assert (members.value(), members.nodes[0].context.users.is_open) == ("one", True)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @either_quorum
 def test_a_start_that_reaches_nobody_leaves_no_trace(tmp_path, quorum):
     right = f"{quorum}; w all; user app on >first; user gone on >first"
@@ -303,7 +305,7 @@ def test_a_rebuild_reads_no_file_and_forgets_no_save(tmp_path):
 # --- Passwords.
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @either_quorum
 @pytest.mark.parametrize("way", ["restart", "ACL LOAD"])
 def test_no_file_restores_a_password_that_a_command_has_removed(tmp_path, quorum, way):

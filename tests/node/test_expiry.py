@@ -15,6 +15,7 @@ from tests.support.harness import Connection, World
 SWEEP_S = 20.0
 
 
+@pytest.mark.slow
 def test_values_that_are_only_in_the_tables_expire() -> None:
     world = World(1, tombstone_grace="100000")
     client, (process,) = world.connect(), world.processes

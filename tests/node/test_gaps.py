@@ -29,7 +29,7 @@ def hang_up(client):
     client.process.end_channel(client.incarnation, client.client_id)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("gap", "seconds", "nodes"),
     [

@@ -77,7 +77,7 @@ def test_node_without_copies_reads_few_long_values_ahead() -> None:
     assert read_all(clients[0], len(replies)) == replies
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("read_quorum", "command", "head"),
     [("quorum", "GET big", b""), ("one", "GET big", b""), ("one", "MGET big", b"*1\r\n")],

@@ -10,6 +10,7 @@ from tests.support.harness import World
 DISABLED = b"-ERR This instance has cluster support disabled\r\n"
 
 
+@pytest.mark.slow
 def test_clients_see_a_standalone_server():
     client = World(5, cluster_enabled="no", cluster_redirect="yes").connect()
     for line in ("CLUSTER INFO", "CLUSTER SLOTS", "CLUSTER HELP", "ASKING", "READONLY", "READWRITE"):

@@ -17,7 +17,7 @@ from tools.benchmarks.rows import Figure, Table, print_tables
 from tools.benchmarks.servers import valkey_servers
 from tools.cluster.harness import ROOT
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.stock("valkey-9", "gcc")]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.release, pytest.mark.stock("valkey-9", "gcc")]
 
 MARKS = {"bullmq": pytest.mark.stock("node", "bullmq")}
 SIMILAR = {"nodes-9", "nodes-32", "group-2", "group-100", "get-1m", "quorums-0", *CLIFFS, *CAPACITY}

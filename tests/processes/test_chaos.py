@@ -35,6 +35,7 @@ def test_only_an_acknowledged_element_that_is_neither_popped_nor_queued_is_lost(
 
 @pytest.mark.cluster
 @pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.stock("ip", "iptables", "unshare")
 def test_the_matrix_does_a_run_once_and_prints_its_row(tmp_path):
     if subprocess.run([*UNSHARE, "iptables", "--list"], capture_output=True, check=False).returncode:
@@ -58,6 +59,7 @@ def test_the_matrix_does_a_run_once_and_prints_its_row(tmp_path):
 
 @pytest.mark.cluster
 @pytest.mark.slow
+@pytest.mark.release
 def test_a_key_is_tried_if_its_first_write_times_out_and_overwritten_if_it_loses_the_second(tmp_path):
     with running("respkv", tmp_path, PATIENT, count=3) as system:
         served, late = (LateWrite(system, "", database=0, timeout_s=each, delay_s=0) for each in (PATIENCE_S, 0.1))

@@ -26,6 +26,7 @@ def promises_in(figures) -> list[bool]:
 
 @pytest.mark.cluster
 @pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("names", "compared"), [("read flush", 7), ("delete", 4), ("stop kill", 7), ("2kb", 4), ("expiry", 3), ("move", 3)]
 )
@@ -42,6 +43,7 @@ def test_row_compares_two_sizes_and_keeps_the_promises(names, compared, tmp_path
 
 @pytest.mark.cluster
 @pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("names", [("join", "leave"), ("lost-disk", "absence"), ("killed-join", "read-all")])
 def test_scenes_end_with_all_keys(names, tmp_path):
     setup = TINY._replace(keys=5000, directives=[*PATIENT, "--max-hints-size", "10kb", "--handoff-rate-min", "64mb"])
@@ -52,6 +54,7 @@ def test_scenes_end_with_all_keys(names, tmp_path):
 
 @pytest.mark.cluster
 @pytest.mark.slow
+@pytest.mark.release
 def test_a_queue_of_several_times_maxmemory_survives_all_scenes(tmp_path, monkeypatch):
     monkeypatch.setattr(backlog, "MEMORY_RATIO", 4)
     setup = TINY._replace(elements=4000, directives=["--request-timeout", "20000", "--ring-size", "16"])
@@ -74,6 +77,7 @@ def test_lost_and_repeated_jobs_are_counted():
 
 @pytest.mark.cluster
 @pytest.mark.slow
+@pytest.mark.release
 def test_clients_notice_missing_keys_and_wrong_values(tmp_path):
     with running_cluster(tmp_path, count=1) as cluster, cluster[0].client() as client:
         keys = Keys(cluster[0])

@@ -13,7 +13,7 @@ from tools.soaking.load import CLOSED, Client, Tally
 from tools.soaking.rounds import Rounds
 from tools.soaking.watch import TOLERANCES, measure_node
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.release]
 
 
 def test_client_notices_each_key_that_is_stale_lost_or_back(tmp_path):

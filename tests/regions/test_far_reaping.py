@@ -36,6 +36,7 @@ def test_tombstones_are_reaped_once_while_writes_are_on_their_way() -> None:
     )
 
 
+@pytest.mark.slow
 def test_a_tombstone_stays_while_another_region_lacks_it() -> None:
     scene = Scene(regions="eu us", directives=GRACE)
     scene.ask(0, "SET k v")

@@ -42,7 +42,7 @@ def scene_without_comparisons(regions: str, *, first_format: int = formats.NEWES
     return scene
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("regions", "down", "directives"),
     [

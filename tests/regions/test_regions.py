@@ -13,7 +13,7 @@ TWO = "eu eu eu us us us"
 LOCAL_S = 0.02
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("head_start_s", [0.0, 0.01])
 def test_a_write_that_waits_for_another_region_holds_up_no_other_client(head_start_s):
     """Later commands on its partition waited for it, and those in its batch shared its quorum."""

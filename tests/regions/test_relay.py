@@ -18,7 +18,7 @@ def lag(scene, index, region):
     return scene.node(index).coordinator.relay.lags()[region]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(("regions", "round_trip_s"), [(TWO, FAR_S), ("a b c", FAR_S), ("eu " * 5 + "us " * 5, 0.5)])
 def test_commands_are_local_and_their_writes_reach_the_other_regions(regions, round_trip_s):
     scene = Scene(regions=regions, round_trip_s=round_trip_s)

@@ -51,6 +51,7 @@ class Apart(Streamed):
         return set(self.news())
 
 
+@pytest.mark.slow
 def test_a_replica_that_catches_up_names_the_key_again() -> None:
     scene = Streamed(nodes=3)
     key, late = scene.key_of(primary=scene.home), (scene.home + 1) % 3

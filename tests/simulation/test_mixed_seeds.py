@@ -20,6 +20,7 @@ def played(seed):
     return verdict
 
 
+@pytest.mark.slow
 def test_a_seed_plays_the_same_events_each_time():
     assert played(5).digest == played(5).digest
 

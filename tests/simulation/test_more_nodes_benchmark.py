@@ -8,6 +8,7 @@ from tools.benchmarks import more_nodes
 
 
 @pytest.mark.slow
+@pytest.mark.release
 def test_every_load_is_measured_and_plotted():
     costs = more_nodes.measure([3, 4], rounds=1, scale=0.01)
     assert [len(figure.measured) for figure in more_nodes.figures(costs)] == [3] * 7

@@ -43,17 +43,20 @@ SEEDS_MAX = 12
 
 
 @pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("name", "seed"), SHOWN_BY.items())
 def test_planted_bug_is_found(name: str, seed: int) -> None:
     assert any(expose(draw(tried), name) for tried in range(seed, seed + SEEDS_MAX))
 
 
 @pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", SCENES)
 def test_planted_bug_fails_its_scene(name: str) -> None:
     assert fails_its_scene(name)
 
 
+@pytest.mark.quick
 def test_planted_bugs_fit_the_code_that_they_patch() -> None:
     assert set(STOCK_BUGS) <= set(SCENES)
     assert set(MIXED_SHOWN_BY) <= set(MIXED_BUGS) - set(SCENES)

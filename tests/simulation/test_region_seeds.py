@@ -28,7 +28,7 @@ def played(seed, *, with_backups=False):
     return verdict
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("feature", FEATURES)
 def test_the_first_seed_in_which(feature):
     played(next(seed for seed in range(1, 1000) if FEATURES[feature](draw_regions(seed))), with_backups=True)

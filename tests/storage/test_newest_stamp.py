@@ -2,6 +2,8 @@
 
 from contextlib import closing
 
+import pytest
+
 from respkv.storage.disk.tables import Tables
 from respkv.storage.disk.tables_salvage import salvage
 from respkv.storage.freeze import HINTS_PARTITION, SECTIONS_PARTITION
@@ -61,6 +63,7 @@ def test_the_stamp_is_unknown_after_a_freeze_of_an_earlier_release(tmp_path):
     assert stamp_in(tmp_path) is None
 
 
+@pytest.mark.slow
 def test_the_stamp_is_unknown_in_tables_that_were_salvaged(tmp_path):
     known(tmp_path / "old")
     with closing(Tables(tmp_path / "old")) as source, closing(Tables(tmp_path / "new")) as target:

@@ -90,6 +90,7 @@ def tiny(monkeypatch):
     monkeypatch.setattr(directory, "UNITS_MAX", 3)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.usefixtures("tiny")
 @pytest.mark.parametrize("seed", range(40))
 def test_any_crash_leaves_a_whole_collection_and_no_other_rows(seed):

@@ -14,6 +14,7 @@ from tools.cluster.harness import running_cluster, wait_until
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
+@pytest.mark.release
 def test_only_a_restore_into_another_database_switches_the_format(tmp_path, release, capsys):
     two_databases, backup = tmp_path / "two.rdb", tmp_path / "backup.rdb"
     entry = files.packed_entry(b"b", 0, dumped_string(b"2"))
@@ -60,6 +61,7 @@ def test_a_read_only_user_backs_up_a_node_whose_info_lacks_the_consistency(tmp_p
     assert "cannot check the consistency" in " ".join(capsys.readouterr().out.split())
 
 
+@pytest.mark.release
 def test_a_moment_needs_enough_new_nodes_and_leaves_the_way_back_open(tmp_path, release, capsys):
     def back_up(node):
         assert respkv("backup", path, "-p", node.port) == 0

@@ -18,6 +18,7 @@ KEYS = [f"k{number}" for number in range(24)]
 """Both nodes lead some of them."""
 
 
+@pytest.mark.release
 def test_documents_wait_for_the_last_member(tmp_path, release):
     with running_cluster(tmp_path, count=2, directives=DIRECTIVES, start=False) as cluster:
         present, earlier = cluster.nodes

@@ -50,6 +50,7 @@ def releases_seen_by(node):
     return {each["port"]: each["release"] for each in node.status()["nodes"] if each["state"] == "up"}
 
 
+@pytest.mark.release
 def test_a_node_can_go_back_until_the_switch_and_is_refused_afterwards(tmp_path, release, capsys):
     earlier = release(FORMAT_2)
     with running_cluster(tmp_path, count=2, directives=PATIENT, start=False) as cluster:
@@ -98,6 +99,7 @@ def test_a_node_can_go_back_until_the_switch_and_is_refused_afterwards(tmp_path,
         )
 
 
+@pytest.mark.release
 def test_only_nodes_that_read_its_format_join_a_cluster(tmp_path, release):
     earlier = release(FORMAT_2)
     with running_cluster(tmp_path, count=1, directives=PATIENT) as cluster:
@@ -166,6 +168,7 @@ def test_a_newer_format_is_refused_untouched(tmp_path, capsys):
     assert tree_of(folder) == before
 
 
+@pytest.mark.release
 def test_a_release_without_regions_does_not_add_the_node_of_another_region_to_its_own(tmp_path, release):
     with running_cluster(tmp_path, count=1, directives=PATIENT, start=False) as cluster:
         (member,) = cluster.nodes

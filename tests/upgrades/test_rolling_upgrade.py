@@ -13,6 +13,7 @@ from tools.cluster.harness import running_cluster, wait_until
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
+@pytest.mark.release
 def test_only_commands_in_flight_at_a_node_of_the_earlier_release_fail_and_no_write_is_lost(tmp_path, release):
     earlier = [*release(FORMAT_2), "server"]
     with running_cluster(tmp_path, count=3, directives=PATIENT, start=False) as cluster:
@@ -46,6 +47,7 @@ def test_only_commands_in_flight_at_a_node_of_the_earlier_release_fail_and_no_wr
         assert "handed over its partitions" in first.log()
 
 
+@pytest.mark.release
 def test_a_cluster_without_regions_is_upgraded_under_load_and_its_leaders_take_the_quorums_of_a_client(
     tmp_path, release
 ):
@@ -68,7 +70,7 @@ def test_a_cluster_without_regions_is_upgraded_under_load_and_its_leaders_take_t
         load.check_ledger(may_be_done=lambda _: False)
 
 
-@pytest.mark.parametrize(("commit", "number"), [(FORMAT_2, 2), (FORMAT_3, 3)])
+@pytest.mark.parametrize(("commit", "number"), [pytest.param(FORMAT_2, 2, marks=pytest.mark.release), (FORMAT_3, 3)])
 def test_a_cluster_has_databases_once_its_last_node_is_upgraded(tmp_path, release, commit, number):
     with running_cluster(tmp_path, count=3, directives=PATIENT, start=False) as cluster:
         first, present = cluster[0], cluster[0].entry

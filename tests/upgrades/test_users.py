@@ -14,6 +14,7 @@ from tools.cluster.wire import is_error
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
+@pytest.mark.release
 def test_an_earlier_node_lets_such_users_in_and_enforces_the_rest(tmp_path, release):
     with running_cluster(tmp_path, count=2, directives=["--request-timeout", "15000"], start=False) as cluster:
         present, earlier = cluster.nodes
@@ -35,6 +36,7 @@ def test_an_earlier_node_lets_such_users_in_and_enforces_the_rest(tmp_path, rele
         assert b"+@all -replicaof -@json -del -select +select|0 (~b" in present.ask("ACL", "LIST")[1]
 
 
+@pytest.mark.release
 def test_both_releases_accept_the_rules_about_modules_that_the_other_stores(tmp_path, release):
     with running_cluster(tmp_path, count=2, directives=["--request-timeout", "15000"], start=False) as cluster:
         present, earlier = cluster.nodes

@@ -31,6 +31,7 @@ def reapable(scene: Scene) -> int:
     )
 
 
+@pytest.mark.slow
 def test_deleted_and_expired_keys_leave_memory_and_tables() -> None:
     scene = Scene(nodes=5, directives=GRACE, memtable_bytes=1 << 13)
     for number in range(60):

@@ -47,7 +47,7 @@ def heal(scene: Scene) -> None:
     scene.wait_until(lambda: not scene.differences())
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("increment", "removal"),
     [

@@ -79,6 +79,7 @@ def test_copies_and_tombstones_move_to_the_new_replicas(before: int, after: int)
     check(world, after, 120)
 
 
+@pytest.mark.slow
 def test_nodes_join_and_leave() -> None:
     world = World(3)
     fill(world, range(120))

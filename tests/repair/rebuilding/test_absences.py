@@ -105,6 +105,7 @@ def test_nobody_copies_from_a_node_that_has_to_set_aside_its_data(max_downtime_s
     assert scene.differences() == []
 
 
+@pytest.mark.slow
 def test_cluster_that_slept_as_a_whole_keeps_its_data() -> None:
     scene = Scene(nodes=5, directives=FIVE)
     assert scene.ask(0, "SET k v") == [b"OK"]
