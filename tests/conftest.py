@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, settings, strategies
 from hypothesis.internal.conjecture import providers
 
 from respkv.compilation import SWITCH, compiled_folder
@@ -148,6 +148,8 @@ def _is_apart(item: pytest.Item) -> bool:
 
 def pytest_collection_finish() -> None:
     """Keep the garbage collector from looking at all modules and tests again and again."""
+    # In a new clone, Hypothesis takes seconds to build its tables of Unicode. That must not count for a test.
+    strategies.text().validate()
     gc.collect()
     gc.freeze()
 

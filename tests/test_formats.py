@@ -77,6 +77,7 @@ def test_each_format_after_the_base_is_there_for_a_feature() -> None:
     assert set(numbers) == {number for number in formats.FORMATS if number > formats.BASE}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("draw_scenario", [draw, draw_linearizable, draw_mixed])
 def test_seeds_run_before_during_and_after_the_switch_to_the_newest_format(draw_scenario) -> None:
     drawn = {(scenario.first_format, scenario.newest_format) for scenario in map(draw_scenario, range(100))}

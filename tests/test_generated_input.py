@@ -35,7 +35,7 @@ COUNTS = {
 MEMORY_BYTES_MAX = 64 << 20
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("name", TARGETS)
 def test_damaged_input_is_accepted_or_refused(name: str, tmp_path: Path) -> None:
     target, verdicts = TARGETS[name], set()

@@ -60,6 +60,7 @@ def test_uv_connects_only_where_pip_would(config, variables):
     assert variables_for_uv(config) == variables
 
 
+@pytest.mark.slow
 def test_a_changed_lock_outdates_the_environment(tmp_path: Path) -> None:
     """The launcher compares a checksum first, and then the fingerprint. Both must change."""
     lock = tmp_path / LOCK.relative_to(ROOT)

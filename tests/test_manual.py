@@ -307,6 +307,7 @@ def texts() -> Iterator[tuple[str, str]]:
 each_page = pytest.mark.parametrize("page", PAGES, ids=name_of)
 
 
+@pytest.mark.quick
 @each_page
 def test_tables_match_the_code(page: Path) -> None:
     assert generated(page.read_text()) == page.read_text(), "run tools/generate"

@@ -85,6 +85,7 @@ def test_commands_that_only_return_an_error_are_declared_as_unsupported() -> Non
     assert [command.name for command in all_entries() if command.unsupported != only_raises(command)] == []
 
 
+@pytest.mark.quick
 def test_each_own_field_of_info_has_one_line_and_each_line_a_field() -> None:
     # The tests of upgrades compare this list with real nodes. Those have one region, so simulated ones add the rest.
     shown = {line.split()[2] for line in listed() if re.match(r"info \w+ respkv_", line)}

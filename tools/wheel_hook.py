@@ -18,7 +18,7 @@ from respkv.cli.conf_files import conf_files
 from respkv.compilation import compiled_folder
 
 
-class CompiledFiles(BuildHookInterface):  # type: ignore[misc]
+class CompiledFiles(BuildHookInterface):  # type: ignore[type-arg]  # Their number depends on its version.
     """The hook that hatchling runs."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:

@@ -30,6 +30,7 @@ def background_ratio(*, clients_s: float, idle_s: float, is_scanning: bool) -> f
     return given_s / now
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("clients_s", [0.0005, 0.004, 0.1])
 @pytest.mark.parametrize(("is_scanning", "expected"), [(False, USUAL_SHARE), (True, STARTUP_SCAN_SHARE)])
 def test_the_share_does_not_depend_on_the_length_of_turns(clients_s, is_scanning, expected):
@@ -146,7 +147,7 @@ def anti_entropy() -> tuple[World, IsDone]:
     return world, lambda: world.nodes[1].store.keys_count() > LONE_COUNT
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("begin", "within_s"),
     [

@@ -40,6 +40,7 @@ def check_cuts_among_chains(scene: Scene) -> None:
     assert len(backups.snapshots) >= scenario.backups // 2 + scenario.restores
 
 
+@pytest.mark.slow
 def test_a_restore_has_the_last_write_of_a_linearizable_database() -> None:
     scene = Scene(linearizable=1)
     archive = Archive(scene.world, random.Random(1))
@@ -50,6 +51,7 @@ def test_a_restore_has_the_last_write_of_a_linearizable_database() -> None:
     assert names(restore(archive, moment)) == {"first", "last"}
 
 
+@pytest.mark.slow
 def test_a_backup_through_a_node_with_a_slow_clock_has_the_last_write() -> None:
     scene = Scene()
     # With notes from earlier, a node could build a share of a moment that is too early.
@@ -130,6 +132,7 @@ def test_a_write_after_a_restart_with_a_slow_clock_is_in_no_earlier_moment() -> 
     assert [names(restore(archive, moment)) for moment in moments] == [{"before"}, {"before", "after"}]
 
 
+@pytest.mark.slow
 def test_a_backup_is_doubtful_without_the_replica_and_the_fallback_that_have_acknowledged_a_write() -> None:
     """Each key has one replica in each zone. So no two replicas are missing, but fallbacks count for W, too."""
     scene = Scene(nodes=4, zones=2, directives={"replication-factor": "2"})

@@ -150,6 +150,7 @@ def test_the_zeros_of_a_sparse_key_are_exported_in_short_pieces(line, is_bitmap)
     assert list(files.File(b"".join(files.packed_file(pieces))).records()) == [(b"k", 0, payload, 0, is_bitmap)]
 
 
+@pytest.mark.slow
 def test_keys_that_are_saved_with_only_one_of_their_types_are_named(tmp_path):
     scene = Scene(regions="eu us")
     archive = Archive(scene.world, random.Random(1))

@@ -13,6 +13,7 @@ from respkv.client.connection import Address, UnreachableError, explained
 from tests.support.command_line import respkv
 
 
+@pytest.mark.slow
 def test_help_names_every_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert respkv("--help") == 0
     assert set(COMMANDS) <= set(capsys.readouterr().out.split())

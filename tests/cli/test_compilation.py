@@ -84,6 +84,7 @@ def test_other_tools_compile_again_and_nodes_use_the_old_result_until_then(
     assert (respkv("compile"), len(builds)) == (0, 3)
 
 
+@pytest.mark.slow
 def test_files_compiled_for_another_librt_are_not_loaded(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     before = compilation.compiled_folder()
     install_version("librt", monkeypatch, tmp_path)
@@ -91,6 +92,7 @@ def test_files_compiled_for_another_librt_are_not_loaded(monkeypatch: pytest.Mon
     assert compilation.compiled_folder().name.endswith("-librt-9.9.9")
 
 
+@pytest.mark.slow
 def test_what_cannot_be_compiled_is_no_failure_of_a_node(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -106,6 +108,7 @@ def test_up_does_not_compile_without_a_compiler(monkeypatch: pytest.MonkeyPatch,
     assert compile_in_background(tmp_path / "compile.log") is None
 
 
+@pytest.mark.slow
 def test_up_mentions_uncompiled_code(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.delenv(compilation.SWITCH, raising=False)
     monkeypatch.setenv("CC", "no-such-compiler")

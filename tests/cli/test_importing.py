@@ -58,8 +58,8 @@ def address_of(client: Any) -> Address:
     return Address(HOST, client.get_connection_kwargs()["port"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", [0, 2])
-@pytest.mark.slow_cases
 def test_everything_is_copied(
     servers: list[Any], target: Any, place: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -252,6 +252,7 @@ def test_nothing_is_written_if_the_target_lacks_a_database(
         assert keys_by_database(servers[place]) == {}
 
 
+@pytest.mark.slow
 def test_what_cannot_be_copied_is_named(
     servers: list[Any], target: Any, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -322,6 +323,7 @@ def test_ctrl_c_of_a_backup_says_what_the_file_holds(
     assert [each.read_bytes()[:5] for each in tmp_path.iterdir()] == [start]
 
 
+@pytest.mark.slow
 def test_ctrl_c_of_a_restore_or_an_import_says_whether_keys_were_written(
     servers: list[Any], target: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

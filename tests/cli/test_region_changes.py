@@ -17,6 +17,7 @@ def client_of(scene: Scene) -> SimpleNamespace:
     return SimpleNamespace(execute_command=lambda *words: scene.ask(0, " ".join(words))[0])
 
 
+@pytest.mark.slow
 def test_a_region_leaves_by_a_plan(capsys: pytest.CaptureFixture[str]) -> None:
     scene = Scene(regions="eu eu us us")
     client = client_of(scene)

@@ -104,6 +104,7 @@ def test_a_plan_says_that_it_waits_for_a_node_that_stays_and_is_down(capsys: pyt
         forget(client, dead)
 
 
+@pytest.mark.slow
 def test_a_node_is_replaced_only_by_a_member() -> None:
     world = World(4)
     client = Client(world)
@@ -200,6 +201,7 @@ def test_a_plan_names_nodes_that_were_told_to_leave_before(capsys: pytest.Captur
     )
 
 
+@pytest.mark.slow
 def test_the_cluster_goes_on_without_lost_nodes(capsys: pytest.CaptureFixture[str]) -> None:
     world = World(4)
     client = Client(world)
@@ -243,6 +245,7 @@ def test_a_lone_node_joins_and_founds() -> None:
     assert newcomer.stopped is None
 
 
+@pytest.mark.slow
 def test_nodes_with_the_only_copies_are_not_advised_to_leave(capsys: pytest.CaptureFixture[str]) -> None:
     world = World(3, replication_factor="1")
     client = Client(world)

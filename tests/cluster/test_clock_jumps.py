@@ -41,7 +41,7 @@ def restart(scene: Scene, index: int, *, hours: float) -> None:
     scene.process(index).start()
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("hours", [-25.0, 23.9, 25.0])
 def test_a_single_wrong_reading_of_the_clock_has_no_effect(hours: float) -> None:
     # After a jump of more than a day, every peer refused the node until it restarted. After a smaller one, all clocks

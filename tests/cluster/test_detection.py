@@ -106,6 +106,7 @@ def test_nobody_is_down_in_a_network_that_loses_messages(directives: Settings) -
     assert world.moves(MemberState.DOWN) == []
 
 
+@pytest.mark.slow
 def test_a_peer_that_only_others_hear_is_suspect_and_not_down() -> None:
     world = settled(3, seed=1)
     world.cut({0}, {1})
@@ -118,6 +119,7 @@ def test_a_peer_that_only_others_hear_is_suspect_and_not_down() -> None:
     assert world.run_until(world.everybody_up, within_s=2.0) < 1.5
 
 
+@pytest.mark.slow
 def test_both_sides_of_a_partition_declare_each_other_down_until_it_heals() -> None:
     world = settled(5, seed=3)
     world.cut({0, 1}, {2, 3, 4})

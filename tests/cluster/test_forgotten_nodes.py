@@ -41,6 +41,7 @@ def wait_for_return(scene: Scene) -> None:
     assert scene.differences() + scene.strays() == []
 
 
+@pytest.mark.slow
 def test_names_that_were_used_again_get_nothing_back(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 4)
     many = " ".join(map(str, range(20)))

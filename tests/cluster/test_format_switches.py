@@ -92,6 +92,7 @@ def test_a_command_names_the_nodes_that_are_behind_or_away_and_nothing_is_marked
     assert [reader.replies for reader in readers] == [[b"OK"]] * 3
 
 
+@pytest.mark.slow
 def test_a_node_that_has_gone_back_stops_the_switch_although_gossip_does_not_know_it(monkeypatch):
     scene = Scene(first_format=2)
     restart(scene, 2, newest_format=2)
@@ -107,6 +108,7 @@ def test_a_node_that_has_gone_back_stops_the_switch_although_gossip_does_not_kno
     assert in_use(scene) == [2, 2, 2]
 
 
+@pytest.mark.slow
 def test_marks_are_removed_if_the_node_that_began_the_switch_dies():
     scene = Scene(first_format=2, **SLOW_DISKS)
     scene.send(0, "RESPKV FORMAT 3")
@@ -232,6 +234,7 @@ def test_flushall_that_waits_for_its_node_to_join_removes_all_databases() -> Non
     assert scene.ask(0, "GET key") == [None]
 
 
+@pytest.mark.slow
 def test_write_regions_stays_out_of_the_shared_config_of_earlier_formats():
     """Nodes of earlier releases refuse a config with a directive that they do not know."""
     scene = Scene(first_format=4, directives={"write-regions": "all"})
@@ -264,6 +267,7 @@ def modules(scene, index):
     return {each[1]: each[3] for each in listed}
 
 
+@pytest.mark.slow
 def test_modules_are_named_only_while_all_members_have_their_commands():
     scene = Scene(first_format=6)
     restart(scene, 1, newest_format=6)
@@ -290,6 +294,7 @@ def test_the_higher_version_of_redis_is_named_only_while_all_members_have_its_co
     assert versions(scene, 0) == ("8.4.0", "8.4.0")
 
 
+@pytest.mark.slow
 def test_a_hold_refuses_commands_and_marks_nothing_until_it_is_lifted(monkeypatch):
     scene = Scene(first_format=4)
     assert scene.ask(2, "CONFIG SET hold-format yes") == [b"OK"]

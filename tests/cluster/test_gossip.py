@@ -56,6 +56,7 @@ def test_both_protocols_spread_values_and_count_their_own_traffic() -> None:
         assert unused.bytes_sent_total == unused.bytes_received_total == 0
 
 
+@pytest.mark.slow
 def test_no_node_goes_down_while_the_protocol_changes() -> None:
     world = World(5, seed=4)
     world.settle()
@@ -160,6 +161,7 @@ def test_all_nodes_find_each_other_again_after_any_faults(seed: int, faults: lis
         assert observer.machine.up() == frozenset(world.index_of)
 
 
+@pytest.mark.slow
 def test_a_wrong_clock_is_measured_against_the_median() -> None:
     world = World(5, seed=9)
     world.processes[0].wall_offset_ms = -4000

@@ -32,6 +32,7 @@ def test_config_set_completes_the_change_before_it_answers() -> None:
     assert {(each.coordinator.quorum.r, each.coordinator.quorum.w) for each in world.nodes} == {(3, 1)}
 
 
+@pytest.mark.slow
 def test_writes_after_flushall_stay() -> None:
     world = World(3)
     clients = [world.connect(index) for index in range(3)]

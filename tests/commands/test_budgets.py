@@ -143,6 +143,7 @@ def test_repeated_keys_cost_nothing_if_the_result_is_short(nodes: int) -> None:
             assert client("GET", "{k}d") == expected
 
 
+@pytest.mark.slow
 def test_values_of_other_nodes_are_gathered_up_to_the_limit() -> None:
     client = filled(3)
     keys = [f"key{number}" for number in range(30)]
@@ -226,7 +227,7 @@ def test_a_pipeline_of_long_writes_takes_several_turns() -> None:
         )
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_a_message_for_many_patterns_closes_only_their_subscriber(nodes: int) -> None:
     publisher = filled(nodes)

@@ -65,6 +65,7 @@ def test_a_stream_switches_the_format_or_names_the_node_that_is_behind() -> None
         assert ("behind and must be upgraded" in str(reply), "cart:*" in str(value)) == (is_behind, not is_behind)
 
 
+@pytest.mark.slow
 def test_a_trim_destroys_only_the_groups_that_need_its_entries() -> None:
     world = watched(change_stream_size="4kb")
     writer, reader, blocked = world.connect(), world.connect(), world.connect()

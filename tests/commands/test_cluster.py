@@ -34,6 +34,7 @@ def test_every_slot_has_one_master(count: int) -> None:
     assert all(words[2].endswith("master") and words[7] == "connected" for words in nodes)
 
 
+@pytest.mark.slow
 def test_all_nodes_return_the_same_map() -> None:
     world = World(5)
     told = [world.connect(index)("CLUSTER", "NODES") for index in range(5)]
@@ -43,6 +44,7 @@ def test_all_nodes_return_the_same_map() -> None:
     assert len({repr(world.connect(index)("CLUSTER", "SLOTS")) for index in range(5)}) == 1
 
 
+@pytest.mark.slow
 def test_slots_list_each_node_as_a_master_first() -> None:
     entries = World(5).connect()("CLUSTER", "SLOTS")
     roles: dict[bytes, str] = {}
@@ -57,7 +59,7 @@ def test_slots_list_each_node_as_a_master_first() -> None:
     assert sum(len(entry) == 5 for entry in entries) > len(entries) // 2
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [3, 6, 9])
 def test_the_map_of_a_new_cluster_is_short_and_names_the_replicas(count: int) -> None:
     entries = World(count, ring_size=1024).connect()("CLUSTER", "SLOTS")

@@ -127,7 +127,7 @@ def test_scripts_transactions_and_rights() -> None:
     )
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("database", [0, 1])
 def test_events(database: int) -> None:
     world = World(3, notify_keyspace_events="EA")
@@ -160,6 +160,7 @@ def test_of_two_msetex_nx_with_several_leaders_one_succeeds() -> None:
     assert len({clients[0]("PEXPIRETIME", name) for name in "abc"}) == 1
 
 
+@pytest.mark.slow
 def test_msetex_writes_nothing_if_one_key_has_no_quorum() -> None:
     scene = Scene(nodes=3, directives={"replication-factor": "1", "sloppy-quorum": "no"})
     near, far = scene.key_of(primary=0), scene.key_of(primary=2)

@@ -4,6 +4,8 @@ import json
 import re
 from pathlib import Path
 
+import pytest
+
 from respkv.node.clients.command_stats import report_bug
 from respkv.server.config_file import ConfigFile
 from tests.support.harness import Connection, World
@@ -90,6 +92,7 @@ def unfinished(world: World, client: Connection) -> list[str]:
     return sorted(node["unfinished"] for node in json.loads(client("RESPKV", "STATUS"))["nodes"])
 
 
+@pytest.mark.slow
 def test_a_password_that_is_not_in_the_file_is_remembered_and_reported(tmp_path: Path) -> None:
     world = World(2)
     context, client = world.processes[0].node.context, world.connect()

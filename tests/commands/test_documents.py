@@ -122,7 +122,7 @@ GROWING = [
 ]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("line", GROWING)
 def test_small_changes_do_not_let_a_document_grow_beyond_its_limit(line):
     leader = Leader()
@@ -273,6 +273,7 @@ def test_users_need_the_rights_for_what_a_reply_shows():
     )
 
 
+@pytest.mark.slow
 def test_clients_that_cache_a_document_are_told_of_each_change():
     world = World(3)
     reader, writer = world.connect(0), world.connect(1)
@@ -285,7 +286,7 @@ def test_clients_that_cache_a_document_are_told_of_each_change():
         assert [list(each) for each in messages(world, reader)] == [[b"invalidate", [b"k"]]], line
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("database", [0, 1, 2], ids=["spread", "together", "linearizable"])
 def test_watch_notices_each_change_and_nothing_else(database):
     world = World(3, db2_consistency="linearizable")

@@ -210,7 +210,7 @@ class Model:
 COMMANDS = [name for name in vars(Model) if name.startswith("json_")]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_random_commands_do_what_they_do_to_a_plain_value(seed, monkeypatch):
     """With odd seeds the collection stays open, so that its tree follows the changes and is not built anew."""

@@ -67,6 +67,7 @@ def check_equal(theirs: StockConnection, payload: bytes) -> None:
     assert ours == expected
 
 
+@pytest.mark.slow
 @given(write=writes)
 @settings(max_examples=300, deadline=None)
 def test_values_of_all_encodings_come_back_equal(stock: Path, write: tuple[bytes, list[bytes]]) -> None:
@@ -165,7 +166,7 @@ def test_a_set_of_redis_7_2_is_read() -> None:
 VALUES = ["SET k 12", "RPUSH k a b -500 ccc", "SADD k 1 2 3", "HSET k a 1 b 70000", "ZADD k 1.5 a 2 b"]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("words", VALUES)
 def test_damaged_values_are_refused_and_do_no_harm(stock: Path, words: str) -> None:
     """The checksum is right each time, as if somebody had made the payload on purpose."""

@@ -37,7 +37,7 @@ def has_all(leader, key, items):
     return all(decoded(leader("BF.MEXISTS", key, *items)))
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("consistency", ["available", "linearizable"])
 def test_replies_are_those_of_redis(consistency):
     transcript = (Path(__file__).parent / "data" / "filters.txt").read_text()
@@ -59,6 +59,7 @@ def test_the_bits_are_those_of_redis():
     leader.end_turn()
 
 
+@pytest.mark.slow
 def test_each_damaged_dump_is_refused_or_gives_a_filter_that_works():
     leader, body = Leader(), DUMP_OF_REDIS[:-10]
     refused = 0
@@ -140,6 +141,7 @@ def test_a_full_node_refuses_items_and_still_finds_them():
     play(world, "0 BF.EXISTS k 0 | DEL k -> 1 1\nwait 1\n0 BF.ADD k 0 -> 1")
 
 
+@pytest.mark.slow
 def test_events_transactions_expiry_and_rights():
     world = World(3, notify_keyspace_events="Ed")
     listener = world.connect(1)
@@ -160,7 +162,7 @@ def test_events_transactions_expiry_and_rights():
     assert heard == [b"bloom.reserve", b"bloom.add", b"bloom.add"]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("pings", [0, 200], ids=["short", "long"])
 @pytest.mark.parametrize("consistency", ["available", "linearizable"])
 def test_scripts_add_items(consistency, pings):

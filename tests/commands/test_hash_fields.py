@@ -99,6 +99,7 @@ def for_sets(text: bytes) -> bytes:
     return text.replace(b"'h", b"'s")
 
 
+@pytest.mark.slow
 def test_the_commands_for_members_have_the_same_replies_and_errors() -> None:
     """No packaged Redis has them yet, so they are compared with those for fields."""
     rng, hashes, sets = random.Random(1), Leader(), Leader()
@@ -148,6 +149,7 @@ def test_restore_leaves_out_fields_that_have_expired() -> None:
     leader.end_turn()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("count", [4, 2000], ids=["small", "large"])
 def test_no_command_shows_a_field_that_has_expired_and_is_still_stored(count: int) -> None:
     leader = Leader()
@@ -194,6 +196,7 @@ def test_a_hash_ends_with_its_last_field_and_loses_its_expiry() -> None:
     leader.end_turn()
 
 
+@pytest.mark.slow
 def test_expired_fields_are_removed_unread_and_clients_are_told() -> None:
     world = World(3, notify_keyspace_events="Egh")
     client, listener, cache, watcher = (world.connect(index % 3) for index in range(4))

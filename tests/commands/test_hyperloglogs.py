@@ -60,6 +60,7 @@ def test_damaged_values_are_refused_as_in_redis(stock: Path) -> None:
     compare(stock, commands, resp=2)
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 def test_cached_estimates_follow_writes_and_are_limited(stock: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     estimates: OrderedDict[bytes, int] = OrderedDict()

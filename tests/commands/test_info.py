@@ -197,6 +197,7 @@ def test_failed_commands_are_calls_and_rejected_ones_are_not() -> None:
     assert told["cmdstat_config|set"].endswith("rejected_calls=0,failed_calls=1")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_commands_errors_hits_and_misses(nodes: int) -> None:
     world = World(nodes)

@@ -68,6 +68,7 @@ def test_a_scan_may_continue_on_other_nodes_while_keys_are_written() -> None:
     assert clients[0]("DBSIZE") == 500 + number
 
 
+@pytest.mark.slow
 def test_match_count_and_type() -> None:
     world = World(3)
     fill(world, 100)
@@ -85,6 +86,7 @@ def test_match_count_and_type() -> None:
     assert client("KEYS", "[") == []
 
 
+@pytest.mark.slow
 def test_flush() -> None:
     world = World(3)
     fill(world, 50)
@@ -98,6 +100,7 @@ def test_flush() -> None:
     assert scan_all(client) == []
 
 
+@pytest.mark.slow
 def test_with_scope_primary_flushall_removes_only_own_keys() -> None:
     world = World(3, scan_scope="primary")
     fill(world, 120)
@@ -181,6 +184,7 @@ def test_after_a_timeout_other_replicas_are_asked() -> None:
     assert client("RANDOMKEY") in names
 
 
+@pytest.mark.slow
 def test_a_node_that_lacks_the_partition_is_asked_again() -> None:
     world = World(3, replication_factor="3")
     fill(world, 50)

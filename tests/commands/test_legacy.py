@@ -102,6 +102,7 @@ def test_an_ignored_directive_causes_one_notice():
     assert [level for level, text in world.events if "gossip-fanout" in text] == ["notice"]
 
 
+@pytest.mark.slow
 def test_without_hinted_handoff_replicas_are_marked_for_repair():
     world = World(3)
     client = world.connect()
@@ -139,6 +140,7 @@ def test_a_change_of_n_shows_from_config_set_to_its_end():
     assert (info(client)["respkv_resize"], info(client)["respkv_changing"]) == ("", "0")
 
 
+@pytest.mark.slow
 def test_another_ring_of_the_same_epoch_is_a_conflict():
     world = World(3)
     clients = [world.connect(index) for index in range(3)]

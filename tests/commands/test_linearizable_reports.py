@@ -34,6 +34,7 @@ def counters_of(scene, index):
     return dict(line.removeprefix(prefix).split(":") for line in lines if line.startswith(prefix))
 
 
+@pytest.mark.slow
 def test_status_and_metrics_show_kind_and_leader_until_the_majority_is_lost(capsys):
     scene, (leader, second, third) = scene_of(3)
 
@@ -57,6 +58,7 @@ def test_status_and_metrics_show_kind_and_leader_until_the_majority_is_lost(caps
     assert str(scene.ask(second, NAMING)[0]).startswith("IDONTKNOW")
 
 
+@pytest.mark.slow
 def test_metrics_show_the_leader_of_each_shard_that_has_a_majority():
     scene = Scene(directives={"db0-consistency": "linearizable", "db0-shards": "2"})
     metrics = metrics_of(status_of(scene, 0))
@@ -113,6 +115,7 @@ def test_info_counts_what_a_leader_does():
     assert counters_of(scene, second)["led"] == "2"
 
 
+@pytest.mark.slow
 def test_writes_are_refused_for_certain_and_status_warns_if_most_disks_are_full():
     scene, (leader, second, third) = scene_of(3)
 

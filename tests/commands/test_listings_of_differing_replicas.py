@@ -142,6 +142,7 @@ def test_with_scope_primary_the_shares_add_up_and_flushall_finds_all_keys() -> N
     assert scene.ask(0, f"EXISTS {' '.join(names)}") == [0]
 
 
+@pytest.mark.slow
 def test_without_a_read_quorum_they_fail_like_get() -> None:
     scene = Scene()
     scene.ask(0, "SET k v")
@@ -191,7 +192,7 @@ def test_dbsize_reads_no_keys_on_a_healthy_cluster_under_load(monkeypatch: pytes
     assert scene.ask(0, "DBSIZE") == [5000]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [{"max-hint-window": "1"}, {"max-hints-size": "1"}])
 def test_status_names_a_replica_that_has_missed_writes_until_it_is_repaired(limit: dict[str, str]) -> None:
     def behind(index: int) -> list[bool]:

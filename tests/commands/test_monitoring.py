@@ -172,6 +172,7 @@ def test_a_pause_of_writes_holds_them_back_until_it_ends() -> None:
     assert is_answered(world, one)
 
 
+@pytest.mark.slow
 def test_debug_sleep_lets_the_clients_of_one_node_wait() -> None:
     world = World(3, enable_debug_command="local")
     sleeper, waiting, elsewhere = world.connect(0), world.connect(0), world.connect(1)

@@ -29,7 +29,7 @@ def toy_commands():
     script._ALLOWED.clear()
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["TOYSET k f v", "EVAL return(redis.call('TOYSET',KEYS[1],'f','v')) 1 k", "TOYCOUNT"])
 def test_it_is_refused_while_a_node_is_behind_and_then_begins_the_switch(line: str) -> None:
     scene = Scene(nodes=3, first_format=formats.NEWEST - 1)

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -12,6 +13,7 @@ from tests.support.harness import World
 NODES = st.text("0123456789abcdef", min_size=40, max_size=40)
 
 
+@pytest.mark.slow
 @given(st.dictionaries(NODES, st.integers(1, 10**9), max_size=40))
 def test_hints_can_be_decoded(counts: dict[str, int]) -> None:
     text = encode_hints(counts)

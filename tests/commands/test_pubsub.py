@@ -34,6 +34,7 @@ def is_message(reply: bytes) -> bool:
     return b"message\r\n" in reply[:20]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.stock("redis-server")
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_replies_are_those_of_redis(tmp_path: Path, nodes: int) -> None:

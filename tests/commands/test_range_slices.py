@@ -56,6 +56,7 @@ def half_done(world: World) -> Connection:
     return client
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("count", "place", "removal"),
     [
@@ -74,6 +75,7 @@ def test_a_pipeline_sees_the_whole_removal(count: int, place: str, removal: str)
     assert b"m100" not in replies
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("directive", ["shard_port", "standalone_port"])
 def test_the_other_ports_have_slices(directive: str) -> None:
     client = filled(**{directive: "7301"}).connect(port=7301)
@@ -91,6 +93,7 @@ def test_each_slice_takes_a_turn_and_few_bytes(monkeypatch: pytest.MonkeyPatch) 
     assert sizes[-1] == COUNT - REMOVED
 
 
+@pytest.mark.slow
 def test_members_that_are_written_meanwhile_stay_and_a_new_leader_goes_on() -> None:
     world = filled()
     client = half_done(world)
@@ -101,6 +104,7 @@ def test_members_that_are_written_meanwhile_stay_and_a_new_leader_goes_on() -> N
     assert other("ZRANGEBYSCORE", "{k}z", 100, 399) == [b"m100", b"m396", b"new", b"m398"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["DEL {k}z", "PEXPIRE {k}z 0", "FLUSHALL"])
 def test_a_key_that_was_written_anew_keeps_its_members(ending: str) -> None:
     world = filled()
@@ -113,6 +117,7 @@ def test_a_key_that_was_written_anew_keeps_its_members(ending: str) -> None:
     assert other("ZRANGE", "{k}z", 0, -1) == [b"m399"]
 
 
+@pytest.mark.slow
 def test_two_removals_count_each_member_once() -> None:
     world = filled()
     clients = [client_at(world, "replica"), client_at(world, "leader")]
@@ -132,6 +137,7 @@ def test_a_pipeline_that_never_drains_keeps_no_finished_removals() -> None:
     assert client.replies(600) == b":0\r\n" * 600
 
 
+@pytest.mark.slow
 def test_an_error_says_that_a_part_was_removed() -> None:
     world = filled()
     client = half_done(world)
@@ -143,6 +149,7 @@ def test_an_error_says_that_a_part_was_removed() -> None:
     assert b"nothing was done" not in reply
 
 
+@pytest.mark.slow
 def test_a_removal_ends_although_its_client_has_left() -> None:
     world = filled()
     client = half_done(world)
@@ -151,6 +158,7 @@ def test_a_removal_ends_although_its_client_has_left() -> None:
     assert [size_at(world, index) for index in range(3)] == [COUNT - REMOVED] * 3
 
 
+@pytest.mark.slow
 def test_others_see_one_command_and_one_event_after_the_last_slice() -> None:
     world = filled(notify_keyspace_events="KA")
     client = client_at(world, "replica")
@@ -170,6 +178,7 @@ def test_others_see_one_command_and_one_event_after_the_last_slice() -> None:
     assert b"invalidate" in caching.take()
 
 
+@pytest.mark.slow
 def test_a_slice_that_empties_the_key_deletes_it() -> None:
     world = filled(notify_keyspace_events="KA")
     subscriber, other = world.connect(), client_at(world, "leader")
@@ -185,6 +194,7 @@ def test_a_slice_that_empties_the_key_deletes_it() -> None:
     assert other.ask("EXISTS {k}z", "ZADD {k}z 1 a", "TTL {k}z") == b":0\r\n:1\r\n:-1\r\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "commands",
     [
@@ -200,6 +210,7 @@ def test_transactions_scripts_and_linearizable_databases_have_no_slices(commands
     assert client("ZCARD", "{k}z") == COUNT
 
 
+@pytest.mark.slow
 def test_a_node_with_more_memory_than_the_leader_uses_slices_only_if_no_later_command_has_begun() -> None:
     world = filled()
     client = client_at(world, "replica")
@@ -218,6 +229,7 @@ def test_a_pipeline_on_a_key_that_fits_is_not_held() -> None:
     assert not world.nodes[client.index].context.clients[client.client_id].backlog
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("earlier", ["leader", "node of the client"])
 def test_beside_a_release_without_slices_the_refusal_stays(earlier: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if earlier == "leader":

@@ -129,6 +129,7 @@ def test_a_region_whose_loss_leaves_a_majority_is_told_to_leave():
     assert "It was told to leave" in warnings(status_of(scene, 0))[0].plain
 
 
+@pytest.mark.slow
 def test_a_minority_of_the_regions_is_not_advised_to_remove_the_others():
     scene = Scene(regions="eu us asia")
     scene.kill_region("us")

@@ -43,6 +43,7 @@ def test_status_and_hints_while_a_node_is_down() -> None:
     assert [node.hints_held_for for node in status.nodes if node.state == "up"] == [0] * 4
 
 
+@pytest.mark.slow
 def test_key() -> None:
     world = World(5)
     client = world.connect()
@@ -55,6 +56,7 @@ def test_key() -> None:
     assert all(0 < (replica.ttl_ms or 0) <= 5000 for replica in found.replicas)
 
 
+@pytest.mark.slow
 def test_key_shows_stale_and_missing_replicas() -> None:
     world = World(5)
     client = world.connect()
@@ -180,6 +182,7 @@ def test_wait_after_a_command_with_keys_in_several_partitions() -> None:
     assert client("WAIT", "2", "0") == 1
 
 
+@pytest.mark.slow
 def test_wait_after_a_command_that_found_only_some_of_its_keys() -> None:
     """The part that had nothing to delete was the last one, so WAIT was about the write before."""
     world = World(5, read_quorum="1", write_quorum="1")

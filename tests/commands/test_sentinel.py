@@ -45,7 +45,7 @@ def switches(listener):
     return [line.decode() for line in listener.take().split(b"\r\n") if line.count(b" ") == 4]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("spread", ["yes", "no"])
 def test_all_nodes_name_the_leader_of_each_database(spread):
     world = World(5, cluster_enabled=spread)
@@ -104,6 +104,7 @@ def test_a_node_that_stops_names_its_successor_before_it_closes_its_clients():
     assert f"db1 {HOST} {7001 + leader} {HOST} {7001 + successor}" in switches(listener)
 
 
+@pytest.mark.slow
 def test_a_node_without_a_quorum_names_nobody():
     world = World(3)
     client, listener = world.connect(), world.connect()
@@ -148,6 +149,7 @@ def test_databases_have_masters_before_the_first_select_of_an_upgraded_cluster()
     assert len({tuple(scene.ask(0, f"SENTINEL GET-MASTER-ADDR-BY-NAME db{each}")[0]) for each in (1, 2, 3)}) == 3
 
 
+@pytest.mark.slow
 def test_clients_with_tls_get_the_ports_for_tls():
     world = World(3)
     for index, process in enumerate(world.processes):

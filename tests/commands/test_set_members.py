@@ -61,6 +61,7 @@ def test_errors_of_saddex(arguments: str, text: str) -> None:
     assert Leader()("SADDEX", "k", *arguments.split()) == f"-ERR {text}\r\n".encode()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("count", [4, 2000], ids=["small", "large"])
 def test_no_command_shows_a_member_that_has_expired_and_is_still_stored(count: int) -> None:
     leader = Leader()
@@ -97,6 +98,7 @@ def test_no_command_shows_a_member_that_has_expired_and_is_still_stored(count: i
     )
 
 
+@pytest.mark.slow
 def test_a_large_spop_takes_only_unexpired_members_and_their_expiries() -> None:
     leader = Leader()
     leader("SADDEX", "k", "PX", 100, "MEMBERS", 500, *range(500))
@@ -125,6 +127,7 @@ def test_the_view_raises_in_the_methods_that_it_lacks() -> None:
             call()
 
 
+@pytest.mark.slow
 def test_events() -> None:
     world = World(3, notify_keyspace_events="Egs")
     client, listener = world.connect(0), world.connect(1)

@@ -169,7 +169,7 @@ def test_conversation(world: World, name: str) -> None:
     play(world, SCRIPTS[name])
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 def test_a_single_writer_never_makes_siblings(world: World) -> None:
     rng = random.Random(1)
     writer = world.connect(1)
@@ -230,7 +230,7 @@ def test_a_set_that_was_refused_can_be_repeated() -> None:
     assert b"respkv_keys_with_siblings:0\r\n" in clients[0].ask("INFO respkv")
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("hops", [0, 1])
 @pytest.mark.parametrize("line", ["SET k retried", "MSET k retried {k}2 v"])
 def test_a_set_without_a_quorum_can_be_repeated(line: str, hops: int) -> None:
@@ -250,6 +250,7 @@ def test_a_set_without_a_quorum_can_be_repeated(line: str, hops: int) -> None:
     assert context_and_values(other, "k")[1] == {b"last"}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("line", ["SET k retried", "MSET k retried {k}2 v"])
 def test_a_set_whose_link_broke_can_be_repeated(line: str) -> None:
     world = World(3, conflict_resolution="siblings", read_quorum="2", write_quorum="2")
@@ -265,7 +266,7 @@ def test_a_set_whose_link_broke_can_be_repeated(line: str) -> None:
     assert siblings(world, "k") == {"unseen", "retried"}
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("hops", [0, 1])
 @pytest.mark.parametrize("line", ["SET k retried", "MSET k retried {k}2 v"])
 def test_a_set_that_too_few_replicas_have_acknowledged_can_be_repeated(line: str, hops: int) -> None:
@@ -301,6 +302,7 @@ def test_contexts_expire_and_are_limited_in_number(monkeypatch: pytest.MonkeyPat
     assert siblings(world, "c") == {"mine"}
 
 
+@pytest.mark.slow
 def test_contexts_are_limited_in_bytes() -> None:
     # A client that read a thousand long keys which did not exist filled the memory of the node.
     world = World(1, conflict_resolution="siblings")
@@ -355,6 +357,7 @@ def test_contexts_of_other_keys_and_forged_contexts_are_refused(world: World) ->
     assert siblings(world, "k") == {"v"}
 
 
+@pytest.mark.slow
 def test_expired_siblings_count_until_the_next_write() -> None:
     # Otherwise their number had no limit, and in the end they did not fit into a record.
     world = World(3, conflict_resolution="siblings", max_siblings="3")

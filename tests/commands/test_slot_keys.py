@@ -11,7 +11,7 @@ from tests.support.harness import World
 from tests.support.script import play
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("database", [0, 1, 2])
 def test_keys_in_a_slot(database: int) -> None:
     world = World(5, db2_consistency="linearizable")

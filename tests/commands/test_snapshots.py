@@ -156,6 +156,7 @@ def test_sync_is_refused_unless_the_client_wants_only_the_snapshot(world):
     )
 
 
+@pytest.mark.slow
 def test_a_replica_is_refused_once_a_second(world):
     """Redis connects again as soon as SYNC fails. It did so 500 times a second, and wrote 2 GB of log an hour."""
     client, began = world.connect(0), world.now

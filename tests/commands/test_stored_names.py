@@ -15,6 +15,7 @@ ESCAPED = PREFIX_START + b"\x01"
 PLACES = pytest.mark.parametrize(("database", "start"), [(1, b""), (0, ESCAPED)], ids=["together", "escaped"])
 
 
+@pytest.mark.slow
 @PLACES
 def test_keyspace_events_name_the_database_on_all_nodes(database, start):
     world, key = World(3, notify_keyspace_events="KEA"), start + b"k"
@@ -36,7 +37,7 @@ def test_keyspace_events_name_the_database_on_all_nodes(database, start):
         assert sorted(message[2:] for message in messages(world, listener)) == sorted(expected)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @PLACES
 @pytest.mark.parametrize("is_broadcast", [False, True])
 def test_tracking_ignores_the_database(database, start, is_broadcast):
@@ -116,6 +117,7 @@ def test_waits_for_several_keys_name_the_key(database, start):
         assert client.receive() == expected
 
 
+@pytest.mark.slow
 def test_move_and_copy_switch_an_upgraded_cluster():
     scene = Scene(first_format=2)
     assert scene.ask(0, "SET k v EX 100", "MOVE k 16")[1].args == ("ERR DB index is out of range",)

@@ -151,6 +151,7 @@ def test_the_count_of_deliveries_stops_at_the_highest_integer() -> None:
     )
 
 
+@pytest.mark.slow
 def test_only_a_removed_entry_causes_an_event() -> None:
     world = World(3, notify_keyspace_events="Kt")
     client, listener = world.connect(), world.connect(1)

@@ -46,7 +46,7 @@ def test_replies_are_those_of_redis(stock: Path, name: str, nodes: int, protocol
     compare(World(nodes, epoch_ms=time.time_ns() // 1_000_000), stock, sections_of(name), protocol, at_once=at_once)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 @pytest.mark.parametrize(("nodes", "protocol"), [(1, 2), (3, 3)])
 @pytest.mark.parametrize("name", ["strings", "keys", "names", "transactions", "scripts", "tracking"])

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from respkv.config import baseline, shared_config
 from respkv.config.revocations import BY_COMMAND, COUNT_MAX, Revocations
 from respkv.config.settings import Settings
@@ -34,6 +36,7 @@ def test_a_password_from_a_file_outlasts_any_number_of_others():
     assert forbidden(config, b"in a file", b"other", b"0") == [b"in a file", b"0"]
 
 
+@pytest.mark.slow
 def test_baselines_and_revocations_leave_the_users_their_room():
     lines = {f"user {number:040}": b"on" for number in range(3000)}
     config = baseline.first(FIRST, lines)

@@ -71,6 +71,7 @@ def test_a_node_with_another_ring_is_refused(follower: Follower, kind: Kind, epo
     assert follower.verdict(follower.leader, question) is Verdict.OTHER_RING
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Kind.PROMISE, Kind.PROPOSE])
 def test_what_is_granted_survives_a_loss_of_power(kind: Kind) -> None:
     follower, answers = Follower(), []

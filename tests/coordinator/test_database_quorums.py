@@ -23,6 +23,7 @@ def ask_in(scene, index, database, *lines):
     return replies
 
 
+@pytest.mark.slow
 def test_each_database_needs_its_own_quorums():
     scene = Scene(nodes=3, first_format=formats.DATABASES.format, directives={**STRICT, "db1-write-quorum": "all"})
     assert scene.ask(0, "CONFIG SET db2-write-quorum 1 db2-read-quorum one db0-read-quorum all") == [b"OK"]
@@ -104,6 +105,7 @@ def test_a_move_waits_for_the_only_replica_that_has_acknowledged_a_write():
     assert ask_in(scene, other, 1, *(f"GET {key}" for key in KEYS)) == [b"v"] * len(KEYS)
 
 
+@pytest.mark.slow
 def test_directives_of_a_file_are_ignored_below_the_format_of_databases_and_config_set_switches():
     scene = Scene(nodes=3, first_format=2, directives={"db1-write-quorum": "all"})
     assert scene.ask(0, "CONFIG GET db1-write-quorum") == [[b"db1-write-quorum", b""]]

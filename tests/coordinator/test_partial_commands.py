@@ -91,7 +91,7 @@ def test_a_move_between_leaders(setup, command, first, last, is_last, monkeypatc
     check(reply, has_changed=is_last)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "step"),
     [

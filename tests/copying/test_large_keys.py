@@ -274,8 +274,8 @@ def item_in_file(payload: bytes, *, is_bitmap: bool = False) -> Any:
     return restoring._long_item(entry)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("may_divide", [True, False])
-@pytest.mark.slow_cases
 def test_a_value_that_stays_in_its_file_arrives_as_with_one_restore(*, may_divide: bool) -> None:
     scene = Scene(nodes=1)
     target, reader = Target(scene), Target(scene)
@@ -314,6 +314,7 @@ def test_the_time_that_writing_takes_is_not_added_to_a_relative_expiry(monkeypat
     assert 0 < target.demand(b"PTTL", b"copy") <= 40_000
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("name", ["hash", "expiring set"])
 @pytest.mark.parametrize(
     ("denied", "is_copied"), [("", True), ("-hpexpiretime -spexpiretime", True), ("-@read +sscan +hscan", False)]

@@ -251,6 +251,7 @@ def test_a_late_entry_is_delivered_although_a_leader_without_it_has_removed_its_
     assert regions.delivered == dict.fromkeys(regions.added, 1)
 
 
+@pytest.mark.slow
 def test_counts_by_consumer_follow_changes_merges_and_undos(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 4)
     rng, copies = random.Random(1), [open_record(b""), open_record(b"")]

@@ -105,7 +105,7 @@ def check_timer(peer: Peer) -> None:
     assert all(time >= elements_due_ms(record) for time in times if time > 0)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("cells_max", [2, 256], ids=["large", "small"])
 @pytest.mark.parametrize("seed", range(6))
 def test_copies_become_equal_whatever_is_undone_or_late(seed: int, cells_max: int, monkeypatch) -> None:

@@ -13,6 +13,7 @@ def name_of(rng):
     return b"%03d" % rng.randrange(150)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("seed", range(12))
 def test_ordered_cells_are_a_sorted_dictionary(seed, monkeypatch):
     monkeypatch.setattr(sections, "CELLS_MAX", 4)

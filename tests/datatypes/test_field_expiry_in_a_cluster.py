@@ -109,6 +109,7 @@ def test_removing_expired_fields_waits_for_far_writes() -> None:
     assert listener.texts() == [b"hexpired"]
 
 
+@pytest.mark.slow
 def test_the_last_field_does_not_take_the_expiry_of_the_next_life_with_it() -> None:
     scene = Scene(regions="eu us", round_trip_s=0.8)
     scene.run(3)
@@ -182,6 +183,7 @@ def test_fields_expire_in_keys_that_have_left_memory() -> None:
     scene.wait_until(lambda: not any(node.store.keys_count() for _, node in scene.world.nodes()), within_s=25)
 
 
+@pytest.mark.slow
 def test_volatile_policies_do_not_evict_a_hash_for_its_fields() -> None:
     scene = Scene(nodes=3, directives={"db0-maxmemory": "3000", "maxmemory-policy": "volatile-random"})
     scene.ask(0, "HSETEX hash EX 1000 FIELDS 1 f v", *(f"SET k{number} {'v' * 500} EX 1000" for number in range(30)))
@@ -189,6 +191,7 @@ def test_volatile_policies_do_not_evict_a_hash_for_its_fields() -> None:
     assert scene.ask(0, "HLEN hash") == [1]
 
 
+@pytest.mark.slow
 def test_keys_keep_the_expiry_of_their_fields_under_another_name() -> None:
     scene = Scene(nodes=3)
     scene.ask(0, "HSETEX a PXAT 4102444800000 FIELDS 1 f 1", "HINCRBY a f 1", "HSETEX a PX 1 FIELDS 1 gone 1")
@@ -228,6 +231,7 @@ def test_a_leader_with_a_slower_clock_does_not_see_expired_fields_again() -> Non
     assert scene.ask(others[0], "HKEYS k") == [[b"kept"]]
 
 
+@pytest.mark.slow
 def test_a_linearizable_hash_is_removed_unread() -> None:
     scene, leader = linearizable()
     scene.ask(leader, "HSETEX k PX 100 FIELDS 2 a 1 b 1", "HPERSIST k FIELDS 1 b", "HPEXPIRE k 300 FIELDS 1 b")
@@ -248,7 +252,7 @@ SWITCHING = {
 }
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(("way", "nodes"), [*((way, 3) for way in SWITCHING), ("command", 1)])
 def test_the_first_expiry_waits_for_the_switch(way: str, nodes: int) -> None:
     scene = Scene(nodes=nodes, first_format=formats.REGIONS.format)
@@ -302,6 +306,7 @@ def test_a_switch_that_fails_disturbs_a_change_of_the_ring_only_once(monkeypatch
     assert scene.node(0).cluster.ring.epoch == epoch + 1
 
 
+@pytest.mark.slow
 def test_the_first_expiry_works_as_soon_as_the_last_node_is_upgraded() -> None:
     scene = Scene(nodes=3, first_format=formats.REGIONS.format)
     scene.process(1).newest_format = formats.REGIONS.format
@@ -316,6 +321,7 @@ def test_the_first_expiry_works_as_soon_as_the_last_node_is_upgraded() -> None:
     assert scene.ask(0, line) == [1]
 
 
+@pytest.mark.slow
 def test_no_deadline_is_written_while_a_node_is_behind() -> None:
     scene = Scene(nodes=3, first_format=formats.REGIONS.format)
     scene.process(1).newest_format = formats.REGIONS.format

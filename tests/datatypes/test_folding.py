@@ -86,6 +86,7 @@ def test_a_sum_that_still_has_names_is_noted_at_the_next_change() -> None:
     assert noted == [{(HASH, NAME)}, set()]
 
 
+@pytest.mark.slow
 def test_a_fold_does_not_change_the_last_digit_of_a_score() -> None:
     made_count = 0
     for seed in range(200):

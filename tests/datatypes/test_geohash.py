@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -44,6 +45,7 @@ def test_dividing_a_cell_loses_no_place_in_the_area(
             low, high = around[0]
 
 
+@pytest.mark.slow
 def test_the_window_loses_no_place_in_the_area() -> None:
     """Each place is exactly on the border of its area. Many are at the edges of the map, or have scores beyond them."""
     rng = random.Random(1)

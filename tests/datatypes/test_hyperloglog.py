@@ -100,6 +100,7 @@ def test_adding_to_damaged_runs_is_refused(runs: bytes) -> None:
         with_elements(b"HYLL\1".ljust(16, b"\0") + runs, [b"a"])
 
 
+@pytest.mark.slow
 def test_merging_packed_forms_gives_the_bytes_of_unpacking() -> None:
     kinds = [(0.0, 1, False), (0.0, 1, True), (0.06, 32, False), (0.06, 3, False), (1.0, 63, True), (0.9, 63, True)]
     sources = [

@@ -313,7 +313,7 @@ def test_each_type_has_a_sample() -> None:
     }
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @EACH
 def test_concurrent_writes_merge_in_any_order(name: str) -> None:
     add, peers = SAMPLES[name].add, [Peer(1), Peer(2), Peer(3)]

@@ -51,7 +51,7 @@ def test_copies_of_a_stream_deliver_its_late_entries(*, is_noted: bool) -> None:
         assert len(replies[2]) == 1, name
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("claim", ["XAUTOCLAIM s g other 0 0", "XCLAIM s g other 0 1-1"])
 def test_a_claim_keeps_a_pending_entry_of_which_its_leader_has_only_the_delivery(claim):
     scene = Scene(nodes=3, directives={"read-quorum": "1", "write-quorum": "1", "max-hints-size": "1"})

@@ -63,6 +63,7 @@ def test_the_table_of_merges_holds(*, has_regions: bool) -> None:
     scene.wait_until(lambda: not scene.differences())
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("is_across", [False, True], ids=["one leader", "several leaders"])
 def test_set_algebra_and_smove_carry_expiries(*, is_across: bool) -> None:
     scene = Scene(nodes=3)
@@ -86,6 +87,7 @@ def test_set_algebra_and_smove_carry_expiries(*, is_across: bool) -> None:
         assert scene.ask(1, line, asking) == [reply, [*expiries, GONE]], line
 
 
+@pytest.mark.slow
 def test_no_member_expires_until_the_last_node_is_upgraded() -> None:
     earlier = formats.MEMBER_EXPIRY.format - 1
     scene = Scene(nodes=3, first_format=earlier)

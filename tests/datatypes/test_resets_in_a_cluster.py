@@ -121,6 +121,7 @@ def test_receipts_go_away_when_they_are_unused(cells_max: int, monkeypatch: pyte
     assert scene.differences() == []
 
 
+@pytest.mark.slow
 def test_a_receipt_stays_as_long_as_its_total() -> None:
     scene = Scene(regions="eu us", directives=SHORT_GRACE)
     scene.ask(1, "INCRBY k 100")
@@ -146,6 +147,7 @@ def test_receipts_stay_during_a_cut_and_go_although_the_leader_changes() -> None
     scene.wait_until(lambda: receipts_held(scene, key) == {0})
 
 
+@pytest.mark.slow
 def test_many_receipts_of_a_deleted_key_survive_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 4)
     scene = Scene(regions="eu us")

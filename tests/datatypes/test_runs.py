@@ -76,6 +76,7 @@ def test_histories_have_the_same_states(kind: int, monkeypatch: pytest.MonkeyPat
         assert found == Contents(seed, kind).states(), seed
 
 
+@pytest.mark.slow_cases
 @each_kind
 def test_damaged_records_get_the_same_verdict(kind: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 8)

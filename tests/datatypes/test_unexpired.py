@@ -23,6 +23,7 @@ def mostly_expired() -> Leader:
     return leader
 
 
+@pytest.mark.slow
 def test_few_members_are_found_without_looking_at_the_expired_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     leader, time_of, looked_at = mostly_expired(), Deadlines.time_of, []
 
@@ -38,6 +39,7 @@ def test_few_members_are_found_without_looking_at_the_expired_ones(monkeypatch: 
     assert len(looked_at) < EXPIRED_COUNT // 4
 
 
+@pytest.mark.slow
 def test_members_are_found_if_deadlines_mislead_the_search() -> None:
     leader = mostly_expired()
     expiring.write_expiring(leader.db, b"s", SET).persist(b"stays", is_merged=True)

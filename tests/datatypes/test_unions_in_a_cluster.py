@@ -161,6 +161,7 @@ def test_keys_with_siblings_stay_plain_strings():
     assert scene.ask(2, f"RESPKV SIBLINGS {key}")[0][1] == [b"B", b"A"]
 
 
+@pytest.mark.slow
 def test_the_first_setbit_begins_the_switch_of_the_format_and_is_a_plain_string():
     scene = Scene(first_format=formats.DATABASES.format)
     assert scene.ask(0, "SETBIT k 1 1") == [0]
@@ -171,6 +172,7 @@ def test_the_first_setbit_begins_the_switch_of_the_format_and_is_a_plain_string(
     assert are_collections(scene, "k") == {True}
 
 
+@pytest.mark.slow
 def test_a_linearizable_database_has_them_too():
     scene = Scene()
     assert scene.ask(1, "CONFIG SET db2-consistency linearizable") == [b"OK"]
@@ -200,6 +202,7 @@ def test_a_long_bitmap_of_a_linearizable_database_reaches_the_replica_that_was_c
     scene.wait_until(lambda: not scene.differences())
 
 
+@pytest.mark.slow
 def test_bitmaps_leave_memory_and_are_evicted_like_other_keys():
     directives = {"maxmemory": "300000", "db1-maxmemory": "30000", "db1-maxmemory-policy": "allkeys-lru"}
     scene = Scene(nodes=1, directives=directives, memtable_bytes=1 << 14)
@@ -217,7 +220,7 @@ def test_bitmaps_leave_memory_and_are_evicted_like_other_keys():
     assert 0 < scene.ask(0, "DBSIZE")[0] <= 7
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("directives", [{}, ALONE], ids=["in batches", "at once"])
 def test_a_pipeline_of_setbit_is_sent_in_parts(monkeypatch, directives):
     monkeypatch.setattr(executor, "RUN_BYTES_MAX", 2000)

@@ -107,6 +107,7 @@ user_rules = st.one_of(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 @given(rules=st.lists(user_rules, min_size=1, max_size=8), index=st.integers(0, 2))
 @example(rules=["+@all", "%R~a", "%W~b"], index=0)
@@ -223,6 +224,7 @@ def test_conversation(name: str) -> None:
     play(World(3), CONVERSATIONS[name])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["ACL DELUSER alice", "ACL DELUSER bob alice"])
 def test_a_user_who_is_gone_is_disconnected_everywhere(change: str) -> None:
     world = World(3)
@@ -237,6 +239,7 @@ def test_a_user_who_is_gone_is_disconnected_everywhere(change: str) -> None:
     assert world.connect(1).ask("AUTH alice p").startswith(b"-WRONGPASS")
 
 
+@pytest.mark.slow
 def test_a_client_that_waits_gets_nothing_after_it_has_lost_the_right_to_the_key() -> None:
     world = World(3)
     admin, others = world.connect(), [world.connect(index) for index in range(3)]
@@ -253,6 +256,7 @@ def test_a_client_that_waits_gets_nothing_after_it_has_lost_the_right_to_the_key
     assert admin.ask("LLEN a", "LLEN c") == b":1\r\n:0\r\n"
 
 
+@pytest.mark.slow
 def test_subscribers_lose_their_connection_with_the_right_to_listen() -> None:
     world = World(3)
     admin, lawful, unlawful = world.connect(), world.connect(1), world.connect(2)

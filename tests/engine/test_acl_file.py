@@ -112,6 +112,7 @@ def test_scripts_on_other_nodes_follow_such_rules() -> None:
         play(world, f"{index} AUTH alice x | {script} a | {script} b -> OK {index + 1} -ERR ACL failure...")
 
 
+@pytest.mark.slow
 def test_acl_pubsub_default_decides_the_channels_of_new_users_and_selectors() -> None:
     assert read_file("user a (+get)", source="f", channels=b"allchannels") == read_file(
         "user a &* (&* +get)", source="f"

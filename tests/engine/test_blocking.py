@@ -98,6 +98,7 @@ def read_by(consumer: str, keys: str = "q") -> str:
     return f"XREADGROUP GROUP g {consumer} BLOCK 0 STREAMS {keys}{' >' * len(keys.split())}"
 
 
+@pytest.mark.slow
 def test_an_entry_goes_to_the_consumer_that_has_waited_longest() -> None:
     world = World(3)
     writer = world.connect(0)
@@ -117,7 +118,7 @@ def test_nothing_is_delivered_if_one_of_several_streams_cannot_be_read() -> None
     assert client.ask("XREADGROUP GROUP g c STREAMS q o > >") == NEW_ENTRY
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "ending", ["XGROUP DESTROY q g", "DEL q", "FLUSHALL", "PEXPIRE q 5", "SET q 1", "RENAME other q"]
 )
@@ -185,6 +186,7 @@ def test_timeouts() -> None:
     )
 
 
+@pytest.mark.slow
 def test_clients_that_leave_or_are_unblocked_take_nothing() -> None:
     world = World(3)
     admin, pusher = world.connect(1), world.connect(0)
@@ -332,6 +334,7 @@ def test_waits_go_on_when_another_node_leads() -> None:
         assert second.replies(1) == bulks("q", "2")
 
 
+@pytest.mark.slow
 def test_the_next_client_is_served_when_a_reservation_times_out() -> None:
     """It was served only when its wait was renewed, up to 10 s later."""
     world = World(3)
@@ -366,6 +369,7 @@ class Reserved:
         world.slow_s[self.mover, self.far] = seconds
 
 
+@pytest.mark.slow
 def test_waits_that_were_held_by_a_reservation_are_served_by_age() -> None:
     scene = Reserved()
     world = scene.world
@@ -435,6 +439,7 @@ def test_consumers_of_several_lists_get_each_element_once() -> None:
     assert Counter(got) == Counter(b"%d" % number for number in range(100))
 
 
+@pytest.mark.slow
 def test_a_wait_that_ends_in_its_own_batch_has_one_reply() -> None:
     """The leader sent the reply twice. The other node took that for damage, and closed the link between them."""
     world = World(3)

@@ -120,6 +120,7 @@ def test_many_clients_can_move_elements_of_one_key_at_the_same_time(line: str) -
     assert world.now - started < 0.5
 
 
+@pytest.mark.slow
 def test_elements_that_one_client_moves_keep_their_order() -> None:
     client = World(3).connect()
     client.ask("RPUSH a 1 2 3 4 5 6 7 8 9")

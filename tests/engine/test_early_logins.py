@@ -104,6 +104,7 @@ def test_commands_that_wait_for_the_join_need_a_login_that_the_cluster_accepts(l
     assert window != [b"max-hint-window", b"77"]
 
 
+@pytest.mark.slow
 def test_a_certificate_logs_in_as_the_user_that_the_cluster_has_for_it() -> None:
     scene = with_empty_node()
     node, numbers = scene.node(NEW), {b"app": 1001, b"off": 1002, b"local": 1003}

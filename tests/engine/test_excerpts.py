@@ -121,6 +121,7 @@ def test_keys_larger_than_memory_are_read_in_a_few_sections(expected, monkeypatc
     assert any(cache.reads_total for cache in caches)
 
 
+@pytest.mark.slow
 def test_a_replica_that_has_missed_a_write_fetches_an_excerpt() -> None:
     world = Counting(3, delay_s=(0.001, 0.001), read_quorum="1")
     client = world.connect((world.leader_of(b"_large") + 1) % 3)
@@ -134,6 +135,7 @@ def test_a_replica_that_has_missed_a_write_fetches_an_excerpt() -> None:
     assert frugal(world, client)("SINTERCARD", 2, "_few", "_large") == 2
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("asked_bytes_max", [excerpts.ASKED_BYTES_MAX, 0])
 def test_a_walked_key_may_be_large_itself(asked_bytes_max, monkeypatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 16)
@@ -146,7 +148,7 @@ def test_a_walked_key_may_be_large_itself(asked_bytes_max, monkeypatch) -> None:
     assert (world.sent_bytes - before < FEW_BYTES) == bool(asked_bytes_max)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     [
@@ -199,6 +201,7 @@ def test_a_command_waits_for_a_reservation(line: str) -> None:
     assert client.receive() == 1
 
 
+@pytest.mark.slow
 def test_a_stored_result_has_the_event_of_its_command_and_no_expiry() -> None:
     world = filled(notify_keyspace_events="KA")
     client, listener = without_copy(world, b"_ranked"), world.connect()

@@ -221,7 +221,7 @@ def test_hints_of_other_keys_pass_those_that_wait_for_a_script(monkeypatch: pyte
     assert [*worker.replies, *scene.ask(1, "LLEN {q}ready", "ZCARD {q}due")] in ([150, 150, 1], [151, 151, 0])
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("claim", ["XAUTOCLAIM @ g other 0 0", "XCLAIM @ g other 0 1-1"])
 def test_a_claim_keeps_an_entry_that_is_on_its_way_from_another_region(claim):
     """The copies were not told that there are regions, so the entry counted as deleted."""

@@ -64,7 +64,7 @@ def elements(clients: list[Connection]) -> list[int]:
     return [int(client.replies(1).split()[-1]) for client in clients]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("delay_s", [0.1, 0.7])
 def test_the_oldest_client_gets_the_first_element_although_its_take_arrives_last(delay_s: float) -> None:
     # With the default timeout, the longer delay would be a failed link.
@@ -99,6 +99,7 @@ def test_a_push_counts_an_element_whose_offer_is_declined() -> None:
     assert elements(workers) == [0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("declining_count", "lengths"), [(1, [1, 1, 1, 2]), (2, [1, 1, 2, 3]), (3, [1, 2, 3, 4])])
 def test_pushes_count_the_elements_that_several_clients_decline(declining_count: int, lengths: list[int]) -> None:
     queues = Queues()
@@ -129,6 +130,7 @@ def test_no_command_changes_the_offered_end(push: str) -> None:
     assert elements(workers) == [0, 1 if push.startswith("RPUSH") else 2]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("other", ["BRPOP %s 0", "BLPOP {0}x %s 0", "BLMPOP 0 2 {0}x %s RIGHT COUNT 2"])
 def test_no_offer_overtakes_an_older_client_that_cannot_share(other: str) -> None:
     queues = Queues()
@@ -235,6 +237,7 @@ def test_a_client_that_stops_waiting_during_its_probe_takes_nothing(*, is_gone: 
     assert queues.producer.ask(f"LLEN {queues.high}") == b":1\r\n"
 
 
+@pytest.mark.slow
 def test_a_client_does_not_join_the_probe_of_an_earlier_turn() -> None:
     """That probe has found the first key empty before the push."""
     queues = Queues(4)

@@ -44,6 +44,7 @@ def replies_of(client: Connection) -> dict[str, object]:
     return {line: client(*line.split()) for line in EXPECTED}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("is_cold", [False, True])
 def test_a_replica_does_not_fetch_the_large_key(is_cold) -> None:
     world, _ = filled()
@@ -61,11 +62,13 @@ def test_a_replica_does_not_fetch_the_large_key(is_cold) -> None:
         assert client("ZRANGE", "out", 0, -1) == [b"m5", b"m6", b"m7"]
 
 
+@pytest.mark.slow
 def test_a_node_without_a_copy_fetches_the_keys() -> None:
     world, _ = filled(5)
     assert [replies_of(world.connect(index)) for index in range(5)] == [EXPECTED] * 5
 
 
+@pytest.mark.slow
 def test_a_leader_of_an_earlier_release_sends_whole_records(monkeypatch: pytest.MonkeyPatch) -> None:
     fetch = INTERNAL[FETCH]
     monkeypatch.setitem(INTERNAL, FETCH, dataclasses.replace(fetch, run=lambda db, words: fetch.run(db, words[:2])))
@@ -75,6 +78,7 @@ def test_a_leader_of_an_earlier_release_sends_whole_records(monkeypatch: pytest.
     assert world.sent_bytes - before > 20 * FEW_BYTES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["SINTERCARD 2 few large", "SINTERSTORE out few large"])
 def test_a_replica_that_has_missed_a_write_fetches_the_key(line: str) -> None:
     world, client = filled()
@@ -87,6 +91,7 @@ def test_a_replica_that_has_missed_a_write_fetches_the_key(line: str) -> None:
     assert client(*line.split()) == 2
 
 
+@pytest.mark.slow
 def test_a_key_that_is_written_all_the_time_is_not_fetched() -> None:
     world, client = filled()
     writer = world.connect(world.leader_of(b"large"))

@@ -74,6 +74,7 @@ def test_nodes_of_one_process_keep_their_own_names() -> None:
     play(renaming, f"0 INCR a | {script} -> {UNKNOWN} {NOT_IN_SCRIPT}")
 
 
+@pytest.mark.slow
 def test_new_names_are_shown_nowhere() -> None:
     world = World(1, rename_command="AUTH hush ECHO hushed", slowlog_log_slower_than="0")
     client, watcher = world.connect(), world.connect()
@@ -85,6 +86,7 @@ def test_new_names_are_shown_nowhere() -> None:
     assert b"hush" not in (shown + watched).lower()
 
 
+@pytest.mark.slow
 def test_cached_documentation_belongs_to_one_node_and_one_protocol() -> None:
     usual, renaming = World(1).connect(), World(1, rename_command='ECHO hushed CLUSTER ""').connect()
     for _ in range(2):

@@ -70,7 +70,7 @@ class Lab:
         return self.scene.end(reader)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(("how", "shards"), [("kill", 0), ("pause", 0), ("kill", 4)])
 def test_a_pipeline_whose_replies_are_lost_runs_once(how: str, shards: int) -> None:
     lab = Lab(shards=shards)

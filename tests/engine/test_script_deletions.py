@@ -46,6 +46,7 @@ def work(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     return counts
 
 
+@pytest.mark.slow
 def test_the_run_that_finds_the_keys_does_not_delete_them(work: Counter[str]) -> None:
     _, reader = with_pages(30)
     assert reader.ask([b"EVAL", DELETE, b"1", b"tag", b"30"]) == [30]

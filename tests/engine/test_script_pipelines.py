@@ -109,6 +109,7 @@ def test_a_long_script_does_not_reserve_the_keys_of_those_behind_it() -> None:
     assert decoded(client.replies(2)) == [1, 2]
 
 
+@pytest.mark.slow
 def test_scripts_that_wait_behind_a_long_one_end_with_their_client() -> None:
     world = with_slow_scripts(3)
     world.thread_s = 1.0
@@ -176,6 +177,7 @@ def test_a_leader_of_an_earlier_release_gets_the_scripts_one_by_one() -> None:
         assert decoded(client.replies(5)) == [1, 2, 3, 4, 5]
 
 
+@pytest.mark.slow
 def test_scripts_that_may_have_run_are_not_sent_again() -> None:
     world = World(3, read_quorum="one", write_quorum="one")
     client = client_of(world, 0, is_at_leader=False)
@@ -188,6 +190,7 @@ def test_scripts_that_may_have_run_are_not_sent_again() -> None:
     assert client("LLEN", "{l}") == 4
 
 
+@pytest.mark.slow
 def test_a_long_pipeline_without_a_quorum_is_refused_script_by_script() -> None:
     world = World(3)
     world.crash(1)
@@ -200,6 +203,7 @@ def test_a_long_pipeline_without_a_quorum_is_refused_script_by_script() -> None:
         assert [reply.split()[0] for reply in split_replies(client.ask(*commands))] == [b"-NOQUORUM"] * len(commands)
 
 
+@pytest.mark.slow
 def test_scripts_of_a_transaction_go_on_without_their_client() -> None:
     world = with_slow_scripts(3)
     world.thread_s = 1.0
@@ -212,7 +216,7 @@ def test_scripts_of_a_transaction_go_on_without_their_client() -> None:
     assert other("LRANGE", "{l}", 0, -1) == [b"1", b"2"]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("database", DATABASES.values(), ids=DATABASES)
 def test_the_events_of_scripts_keep_their_order(database: int) -> None:
     world = World(3, db2_consistency="linearizable", notify_keyspace_events="KA")

@@ -40,7 +40,7 @@ def test_a_long_script_writes_after_flushdb(nodes: int, is_written_again: bool) 
     ]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(("meanwhile", "expected"), [("FLUSHDB", b"0"), ("SET {k}missing 10", b"15")])
 def test_a_long_script_starts_again_if_a_key_is_flushed_or_created(meanwhile: str, expected: bytes) -> None:
     world = with_slow_scripts(3)

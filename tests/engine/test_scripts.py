@@ -45,7 +45,7 @@ def test_no_increment_is_lost(seed: int) -> None:
     assert sorted(replies) == list(range(1, 191))
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_others_never_see_half_of_a_script_or_transaction(nodes: int) -> None:
     world = World(nodes)
@@ -146,6 +146,7 @@ SCRIPTS = {
 }
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_conversation(name: str, nodes: int) -> None:
@@ -306,6 +307,7 @@ def test_others_get_busy_until_a_long_script_is_killed(nodes: int, kind: str, ot
     assert not any(node.scripts.running for node in world.nodes)
 
 
+@pytest.mark.slow
 def test_a_node_that_stops_names_that_as_the_cause_of_a_scripts_end() -> None:
     world = with_slow_scripts(3)
     world.thread_s = 10.0
@@ -387,6 +389,7 @@ def test_no_command_overtakes_a_long_script() -> None:
     assert decoded(client.replies(2)) == [None, 101]
 
 
+@pytest.mark.slow
 def test_a_script_on_a_large_collection_has_more_time_at_its_leader() -> None:
     """Copying the collection may take longer than the script."""
     world = with_slow_scripts(3)
@@ -432,6 +435,7 @@ def test_scripts_that_run_at_once_publish_at_once() -> None:
     assert b"hello" in listener.take()
 
 
+@pytest.mark.slow
 def test_long_scripts_share_no_turn() -> None:
     """Otherwise many of them would silence a node for seconds."""
     world = World(1)
@@ -458,6 +462,7 @@ def test_a_library_that_is_loaded_again_outlasts_other_scripts(monkeypatch: pyte
     assert client.ask("FCALL f 0") == b":7\r\n"
 
 
+@pytest.mark.slow
 def test_clients_can_change_a_library_on_each_node_once() -> None:
     """Clients for Redis Cluster do so."""
     world = World(3)

@@ -150,6 +150,7 @@ def test_monitor_shows_each_transaction_whole() -> None:
     assert shown == [b"MULTI", b"INCR", b"EXEC"] * 2
 
 
+@pytest.mark.slow
 def test_a_pause_in_the_same_packet_holds_a_transaction() -> None:
     world = cluster()
     client = world.connect(0)

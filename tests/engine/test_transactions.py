@@ -131,6 +131,7 @@ def test_a_transaction_whose_replies_are_too_long_is_carried_out(keys: tuple[str
         assert client("GET", keys[1]) == f"after {reads}".encode()
 
 
+@pytest.mark.slow
 def test_without_a_quorum_for_all_keys_nothing_is_done() -> None:
     world = World(3, write_quorum="all", sloppy_quorum="no")
     world.crash(2)
@@ -148,6 +149,7 @@ def test_without_a_quorum_for_all_keys_nothing_is_done() -> None:
     play(world, "0 MULTI | SET a 1 | EXEC -> OK QUEUED [OK]")
 
 
+@pytest.mark.slow
 def test_an_overloaded_node_refuses_a_transaction_as_a_whole_or_not_at_all(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dispatch, "WAITING_MAX", 100)
     world = World(3)
@@ -163,7 +165,7 @@ def test_an_overloaded_node_refuses_a_transaction_as_a_whole_or_not_at_all(monke
 # --- WATCH
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["lww", "siblings"])
 def test_exec_does_nothing_if_a_watched_key_has_changed(policy: str) -> None:
     world = World(3, conflict_resolution=policy)
@@ -206,6 +208,7 @@ def test_only_one_of_several_transactions_that_have_read_the_same_succeeds(seed:
     assert clients[0].ask("GET n") == b"$2\r\n12\r\n"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_exec_after_watch_waits_for_no_timer(nodes: int) -> None:
     world = World(nodes)
@@ -274,6 +277,7 @@ def test_the_place_is_free_again_if_the_leader_granted_it_too_late() -> None:
     assert holding.is_free()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_back_at_once", "free_after_s"), [(True, 0.1), (False, 1.1)])
 def test_the_place_is_free_again_after_the_link_broke(free_after_s: float, *, is_back_at_once: bool) -> None:
     holding = Holding()

@@ -88,6 +88,7 @@ def test_a_script_lists_its_own_changes_and_flushes_only_its_database(is_cold):
     assert (client("KEYS", "*"), neighbour("DBSIZE")) == ([b"new"], 151)
 
 
+@pytest.mark.slow
 def test_scripts_and_clients_can_continue_the_scans_of_each_other():
     client = connect(World(3))
     fill(client, 1000)
@@ -169,7 +170,7 @@ def test_the_search_for_undeclared_keys_has_a_limit(monkeypatch):
     assert client("GET", "other") == b"1"
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["alone", "script", "transaction"])
 def test_sort_reads_further_keys_of_its_database_from_disk(way):
     client = connect(on_disk())
@@ -189,6 +190,7 @@ def test_patterns_and_shard_channels_lead_to_no_other_database():
     assert client("EVAL", script, 0, PREFIX_START + b"\x01channel") != b"one"
 
 
+@pytest.mark.slow
 def test_a_function_in_a_thread_keeps_its_database_and_shows_the_names_of_its_keys():
     world = with_slow_scripts(3)
     world.thread_s = 2.0

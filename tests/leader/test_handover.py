@@ -261,6 +261,7 @@ def test_blocked_clients_of_other_nodes_keep_their_places():
     assert [reader.replies[0][0][1][0][0] for reader in readers] == [b"1-0", b"2-0", b"3-0", b"4-0"]
 
 
+@pytest.mark.slow
 def test_clients_of_a_stopping_node_see_the_new_masters_and_are_closed_between_requests():
     scene = Scene(nodes=3)
     queue = scene.key_of(primary=1)
@@ -287,6 +288,7 @@ def test_clients_of_a_stopping_node_see_the_new_masters_and_are_closed_between_r
     assert scene.ask(1, "MGET behind slow", f"RPUSH {queue} x", f"LLEN {queue}") == [[None, None], 1, 1]
 
 
+@pytest.mark.slow
 def test_a_stopping_node_first_delivers_its_hints():
     scene = Scene(nodes=3)
     scene.process(2).kill()
@@ -337,6 +339,7 @@ def test_the_wait_has_a_limit_and_can_be_skipped():
     assert not scene.process(0).is_running(incarnation)
 
 
+@pytest.mark.slow
 def test_a_key_is_free_once_the_process_that_reserved_it_has_ended():
     scene = Scene(nodes=3, delay_s=(0.005, 0.01))
     source, target = scene.key_of(primary=1), scene.key_of(primary=2)
@@ -347,6 +350,7 @@ def test_a_key_is_free_once_the_process_that_reserved_it_has_ended():
     assert scene.ask(2, f"RPOP {source}") == [b"b"]
 
 
+@pytest.mark.slow
 def test_a_repair_that_ends_does_not_fail_the_commands_that_wait_for_the_same_collection():
     """A former leader has no deputy.
 

@@ -123,7 +123,7 @@ def test_a_new_client_does_not_overtake_a_wait_that_is_being_renewed() -> None:
     assert [last_of(older.replies), last_of(newer.replies)] == ELEMENTS[:2]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("is_cut_off", [False, True])
 def test_a_leader_that_was_given_up_takes_nothing_for_the_waits_that_it_had(*, is_cut_off: bool) -> None:
     """It sent the element in answer to a call that had failed long ago."""

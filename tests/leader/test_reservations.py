@@ -43,6 +43,7 @@ def endless_threads(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Process, "_run_threads", never_run)
 
 
+@pytest.mark.slow
 def test_keys_are_free_once_the_batch_of_a_long_script_has_failed() -> None:
     """The error replaces the reply that has the token."""
     scene = Scene(nodes=3)
@@ -56,6 +57,7 @@ def test_keys_are_free_once_the_batch_of_a_long_script_has_failed() -> None:
     assert scene.ask(0, f"GETDEL {key}") == [b"1"]
 
 
+@pytest.mark.slow
 def test_keys_are_free_if_the_token_does_not_arrive() -> None:
     scene = Scene(nodes=3)
     key, _ = send_long_script(scene, node=1)
@@ -67,6 +69,7 @@ def test_keys_are_free_if_the_token_does_not_arrive() -> None:
     assert seconds < 0.5
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("endless_threads")
 def test_keys_are_free_once_the_process_of_the_script_has_ended() -> None:
     scene = Scene(nodes=3)
@@ -78,6 +81,7 @@ def test_keys_are_free_once_the_process_of_the_script_has_ended() -> None:
     assert scene.ask(0, f"INCR {key}") == [1]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("endless_threads")
 def test_a_command_on_a_reserved_key_fails_when_its_time_is_up() -> None:
     scene = Scene(nodes=3)
@@ -106,6 +110,7 @@ def count_lines(action: Callable[[], object]) -> int:
     return count
 
 
+@pytest.mark.slow
 @pytest.mark.sources
 def test_other_commands_do_not_visit_the_reservations_of_a_long_script() -> None:
     scene = Scene(nodes=3)

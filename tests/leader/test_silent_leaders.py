@@ -36,6 +36,7 @@ def test_commands_that_wait_for_their_leader_are_not_looked_at_one_by_one() -> N
     assert waiting.replies == list(range(1, 1001))
 
 
+@pytest.mark.slow
 def test_another_replica_leads_while_the_disk_of_the_leader_is_full() -> None:
     """It refused all commands on its keys but SET.
 

@@ -143,6 +143,7 @@ def test_replicas_without_a_summary_do_not_count(obstacle: str, monkeypatch: pyt
     assert lab.get("{q}k") == b"new"
 
 
+@pytest.mark.slow
 def test_a_key_that_a_long_script_has_reserved_is_not_used() -> None:
     lab = Lab(with_slow_scripts(3))
     lab.world.thread_s = 0.5

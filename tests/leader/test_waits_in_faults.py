@@ -15,6 +15,7 @@ def lose_replies(scene: Scene) -> None:
     scene.world.network.close(link, "reset by peer")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("command", ["BLPOP %s 0.2", "XREAD BLOCK 200 STREAMS %s 0"])
 @pytest.mark.parametrize(("is_told", "within_s"), [(True, 1.2), (False, 3.0)])
 def test_a_short_wait_ends_soon_if_its_reply_is_lost(command: str, *, is_told: bool, within_s: float) -> None:
@@ -51,6 +52,7 @@ def test_a_queue_goes_on_while_the_node_of_a_worker_hangs(*, has_offer: bool) ->
     assert {str(each.replies) for each in workers[:2]} == {str([[key.encode(), job]]) for job in (b"1", b"2")}
 
 
+@pytest.mark.slow
 def test_an_element_is_not_popped_while_a_node_that_hangs_is_moving_it() -> None:
     scene = Scene(nodes=5)
     key, other = scene.key_of(primary=0, without=4), scene.key_of(primary=1, without=4)

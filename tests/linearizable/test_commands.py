@@ -79,7 +79,7 @@ def test_every_command_with_keys_is_rehearsed_by_the_leader(monkeypatch):
     assert missed == []
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("is_leader", [True, False], ids=["former leader", "replica"])
 def test_a_minority_refuses_every_command_with_keys(is_leader):
     world, indexes = cluster(request_timeout="100")
@@ -102,7 +102,7 @@ def test_a_minority_refuses_every_command_with_keys(is_leader):
 LONG = b"for _ = 1, 300 do redis.call('incr', KEYS[1]) end return redis.call('incr', 'undeclared')"
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("place", [0, 1], ids=["leader", "forwarded"])
 def test_a_pipeline_keeps_its_order_behind_a_long_script(place):
     world, indexes = cluster()
@@ -142,6 +142,7 @@ def test_a_long_script_can_list_keys_and_be_killed():
     assert other("MGET", "n", "a") == [None, b"1"]
 
 
+@pytest.mark.slow
 def test_a_long_script_starts_again_if_its_reservation_ended_with_the_ballot():
     world, (leader, second, third) = cluster()
     slow_down_scripts(world)
@@ -286,7 +287,7 @@ def test_a_full_database_refuses_and_never_evicts():
     assert client("SET", "k", "v") == b"OK"
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("loses_leader", [False, True])
 def test_with_full_disks_reads_and_deletions_work(loses_leader):
     world, (leader, second, _) = cluster()

@@ -42,7 +42,7 @@ def kind_at(scene: Scene, index: int) -> str:
     return scene.ask(index, "CONFIG GET db2-consistency")[0][1].decode()
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "lines"),
     [
@@ -90,7 +90,7 @@ def test_nothing_is_moved_into_a_closed_database():
     assert [replies[index] for index in (2, 3, 8, 9)] == ["BUSY", "BUSY", "BUSY", 1]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_blocked_commands_end_only_if_the_database_is_empty(kind):
     scene = scene_of(kind)
@@ -177,6 +177,7 @@ def test_members_stay_closed_until_they_know_the_next_ring_even_if_all_restart(k
     assert [scene.call(index, "GET k") for index in range(4)] == [b"1"] * 4
 
 
+@pytest.mark.slow
 def test_a_command_that_comes_after_its_timeout_leaves_no_key_behind():
     scene = scene_of("available", directives={"request-timeout": "100"})
     late = scene.trap(lambda sent: sent.rpc == "commands")

@@ -65,6 +65,7 @@ def test_a_minority_refuses_and_the_majority_goes_on():
     assert db.ask(leader, "MGET lock other") == [[b"two", None]]
 
 
+@pytest.mark.slow
 def test_a_write_of_unknown_fate_is_in_no_store_and_takes_effect_whole():
     db = Database()
     leader, second, third = db.replicas
@@ -114,6 +115,7 @@ def test_a_node_without_a_copy_avoids_a_leader_that_is_cut_off_from_the_other_re
     assert db.ask(outsider, "INCR n") == [2]
 
 
+@pytest.mark.slow
 def test_the_next_leader_has_the_last_write_of_a_killed_one():
     db = Database()
     leader, second, _ = db.replicas

@@ -34,7 +34,7 @@ def test_a_later_proposal_of_a_deposed_leader_loses() -> None:
     assert scene.call(c, "GET lock") == b"b"
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(("line", "reply"), [("SET lock a NX", None), ("GET lock", b"b")])
 def test_a_replica_refuses_a_deposed_leader(line: str, reply: object) -> None:
     scene = BallotScene()
@@ -44,6 +44,7 @@ def test_a_replica_refuses_a_deposed_leader(line: str, reply: object) -> None:
     assert scene.call(a, line) == reply
 
 
+@pytest.mark.slow
 def test_a_leader_that_returns_asks_about_its_keys_again() -> None:
     scene = BallotScene()
     a, _, c = scene.replicas
@@ -61,6 +62,7 @@ def test_a_write_survives_the_proposal_that_replaces_it() -> None:
     assert scene.call(b, "MGET first second") == [b"v", b"v"]
 
 
+@pytest.mark.slow
 def test_an_acknowledged_write_survives_a_power_cut_of_a_slow_disk() -> None:
     scene = BallotScene(sync_s=(0.005, 0.005), directives={"appendfsync": "no"})
     a, b, c = scene.replicas
@@ -134,6 +136,7 @@ def test_a_read_does_not_see_half_of_a_later_leaders_write() -> None:
     assert scene.end(reading) == [[b"0", b"0"]]
 
 
+@pytest.mark.slow
 def test_nothing_builds_on_a_write_that_has_timed_out() -> None:
     scene = BallotScene()
     a, b, c = scene.replicas
@@ -168,6 +171,7 @@ def test_a_write_of_several_keys_takes_effect_whole() -> None:
     assert scene.call(b, "MGET x y") == [None, None]
 
 
+@pytest.mark.slow
 def test_an_expired_key_does_not_return_with_a_slower_clock() -> None:
     scene = BallotScene(directives={"request-timeout": "200"})
     a, b, c = scene.replicas
@@ -278,7 +282,7 @@ def test_a_script_sees_no_key_that_a_majority_was_not_asked_about() -> None:
 # --- The order of one connection.
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("newest_format", [8, 9])
 def test_a_read_that_is_tried_again_does_not_see_a_later_write_of_its_connection(newest_format: int) -> None:
     scene = BallotScene(first_format=newest_format, newest_format=newest_format)
@@ -292,6 +296,7 @@ def test_a_read_that_is_tried_again_does_not_see_a_later_write_of_its_connection
     assert scene.end(pipeline) == ([b"old", OK] if newest_format == 9 else ["NOQUORUM", "TIMEOUT"])
 
 
+@pytest.mark.slow
 def test_a_command_does_not_overtake_one_that_waits_at_the_former_leader() -> None:
     scene = BallotScene()
     a, b, c = scene.replicas

@@ -218,6 +218,7 @@ def test_a_script_and_an_invalidation_reach_the_other_regions() -> None:
     assert client.texts()[:1] == [[b"k"]]
 
 
+@pytest.mark.slow
 def test_pipelined_scripts_take_as_long_as_pipelined_reads() -> None:
     scene = three_regions(SMALL)
     far = (leader(scene) + 1) % len(NAMES)

@@ -21,6 +21,7 @@ def test_a_late_write_is_finished_without_another_takeover():
     assert scene.node(leader).linearizable.leaderships.takeovers_total == 1
 
 
+@pytest.mark.slow
 def test_a_takeover_ends_although_each_of_its_answers_is_late():
     scene = BallotScene()
     first, second, third = scene.replicas
@@ -51,6 +52,7 @@ def test_commands_that_arrive_during_a_takeover_join_its_batch():
     assert scene.node(second).linearizable.leaderships.proposals_total == proposals + 1
 
 
+@pytest.mark.slow
 def test_a_round_that_meets_a_new_ring_does_not_wait_for_a_silent_replica():
     scene = BallotScene()
     leader, second, third = scene.replicas

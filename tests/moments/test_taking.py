@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import msgspec
+import pytest
 
 from respkv.moments import taking
 from respkv.moments.taking import Moment, Shares
@@ -23,6 +24,7 @@ def test_a_peer_that_tells_no_clock_is_left_out(monkeypatch):
     assert list(begin(scene).absent) == [scene.process(2).me]
 
 
+@pytest.mark.slow
 def test_a_node_forgets_the_backup_of_a_client_that_has_vanished():
     scene = Scene(nodes=1)
     moment = begin(scene)

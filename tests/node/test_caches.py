@@ -45,7 +45,7 @@ def evicted_count(world):
     return sum(node.statistics.evicted_keys for node in world.nodes)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("database", [0, 1])
 @pytest.mark.parametrize("policy", [each for each in EVICTION_POLICIES if each != "noeviction"])
 def test_each_policy_evicts_down_to_the_limit_on_all_replicas(policy, database):
@@ -102,7 +102,7 @@ def test_object_shows_the_use_of_a_key():
     assert cache("OBJECT", "FREQ", "k") == 7
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["noeviction", "volatile-lru"])
 def test_a_full_database_refuses_what_adds_data_on_every_node(policy):
     world = World(4)
@@ -128,6 +128,7 @@ def test_a_full_database_refuses_what_adds_data_on_every_node(policy):
     assert evicted_count(world) == 0
 
 
+@pytest.mark.slow
 def test_the_limit_of_a_node_is_shared_by_the_databases_without_a_policy():
     world = World(3)
     queue, first, second = (connect(world, database) for database in (3, 0, 1))

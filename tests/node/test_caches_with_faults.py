@@ -125,6 +125,7 @@ def test_in_an_earlier_format_leaders_evict_without_telling_each_other(monkeypat
     assert names.isdisjoint((USES.name, SHRINK.name, SHORTAGE.name))
 
 
+@pytest.mark.slow
 def test_a_database_whose_leader_is_of_an_earlier_release_displaces_no_other_one():
     scene = Scene(nodes=3, first_format=6, directives={"db1-maxmemory-policy": "allkeys-lru"})
     old = scene.process(replicas(scene)[0])

@@ -66,6 +66,7 @@ def subscriber(scene: Scene, index: int, login: str = "AUTH app old") -> Listene
 # --- Commands at the same time.
 
 
+@pytest.mark.slow
 def test_concurrent_changes_of_one_user_all_apply() -> None:
     scene = with_app()
     clients = [scene.send(index, f"ACL SETUSER app {rule}") for index, rule in enumerate(("<old", ">new", "-set"))]
@@ -75,6 +76,7 @@ def test_concurrent_changes_of_one_user_all_apply() -> None:
     assert all("no permissions" in str(scene.ask(index, "ACL DRYRUN app SET k v")) for index in range(3))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rules", [("resetpass >a", "resetpass >b", "resetpass >c"), ("+get", "+set", "+del")])
 def test_concurrent_changes_do_not_overtake_each_other_for_ever(rules: tuple[str, ...]) -> None:
     scene = with_app()
@@ -83,6 +85,7 @@ def test_concurrent_changes_do_not_overtake_each_other_for_ever(rules: tuple[str
     assert [client.replies for client in clients] == [[b"OK"]] * 6
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("deleting", "changing"), [(0, 1), (1, 0)])
 def test_a_concurrent_change_does_not_bring_back_a_deleted_user(deleting: int, changing: int) -> None:
     scene = with_app()
@@ -107,6 +110,7 @@ def test_a_node_that_is_cut_off_cannot_bring_back_a_revoked_password() -> None:
     assert accepted(scene) == ["new"] * 3
 
 
+@pytest.mark.slow
 def test_the_shared_password_cannot_be_set_without_a_majority() -> None:
     scene = Scene(nodes=3)
     assert code(scene, 0, "ACL SETUSER default >old") == "OK"
@@ -130,6 +134,7 @@ def test_a_minority_can_delete_a_user() -> None:
     assert accepted(scene) == [""] * 3
 
 
+@pytest.mark.slow
 def test_only_a_local_client_can_reset_a_user_on_a_minority() -> None:
     scene, line = with_app(), f"ACL SETUSER app reset on >new {ALL}"
     isolate(scene)
@@ -171,6 +176,7 @@ def test_one_of_two_equal_regions_can_lock_an_intruder_out_and_let_an_operator_i
 # --- Open connections.
 
 
+@pytest.mark.slow
 def test_a_node_that_was_down_closes_a_revoked_login_before_it_serves_later_data() -> None:
     scene = with_app()
     scene.process(LONE).kill()
@@ -188,7 +194,7 @@ def test_a_node_that_was_down_closes_a_revoked_login_before_it_serves_later_data
     assert not intruder.is_open
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("breaks", [False, True])
 @pytest.mark.parametrize("rules", ["<old", "off"])
 def test_a_node_that_was_cut_off_closes_a_revoked_login_before_later_messages(rules: str, *, breaks: bool) -> None:
@@ -220,6 +226,7 @@ def test_a_node_that_was_cut_off_closes_the_certificate_login_of_a_user_that_is_
     assert [client.is_open for client in clients] == [False, False, True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rules", ["<old >new", "off"])
 def test_a_revocation_that_arrives_in_time_closes_nothing(rules: str) -> None:
     scene = with_app()

@@ -19,7 +19,7 @@ def connect(world, database, index=0):
     return client
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("spread", ["yes", "no"])
 def test_keys_of_any_bytes_stay_in_their_database(spread):
     world = World(3, cluster_enabled=spread)
@@ -36,6 +36,7 @@ def test_keys_of_any_bytes_stay_in_their_database(spread):
         assert client("DBSIZE") == len(names)
 
 
+@pytest.mark.slow
 def test_flushdb_empties_one_database_and_flushall_all():
     world = World(3)
     clients = [connect(world, database) for database in (0, 1, 15)]
@@ -72,6 +73,7 @@ def test_select_in_a_transaction_applies_to_the_commands_after_it():
     assert (client("GET", "k"), client("RESET"), client("GET", "k")) == (b"two", b"RESET", b"zero")
 
 
+@pytest.mark.slow
 def test_a_blocked_pop_names_the_key_as_the_client_did():
     world = World(3)
     consumer = connect(world, 3, 1)

@@ -82,7 +82,7 @@ def test_a_start_that_reaches_nobody_leaves_no_trace(tmp_path, quorum):
     assert members.accepted("app", "first second") == ["second"] * 3
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "after",
     ["w one; user app on >second; requirepass other", "w all; user app on >first"],

@@ -65,7 +65,7 @@ def test_an_edit_loses_against_a_command_that_its_node_has_missed() -> None:
     assert_everywhere(scene, {"max-siblings": "8"})
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(("missed", "outdated"), [("5", "7"), ("7", "5")])
 def test_an_edit_loses_against_an_edit_that_its_node_has_missed(missed: str, outdated: str) -> None:
     scene = Scene(nodes=3)
@@ -77,6 +77,7 @@ def test_an_edit_loses_against_an_edit_that_its_node_has_missed(missed: str, out
     assert_everywhere(scene, {"max-siblings": missed})
 
 
+@pytest.mark.slow
 def test_every_node_logs_each_change_with_its_origin_and_without_secrets() -> None:
     scene = Scene(nodes=3)
     scene.process(2).kill()
@@ -99,6 +100,7 @@ def test_every_node_logs_each_change_with_its_origin_and_without_secrets() -> No
     }
 
 
+@pytest.mark.slow
 def test_a_founder_without_users_gets_those_of_the_other_founders() -> None:
     scene = Scene(nodes=3)
     for process in scene.world.processes:
@@ -149,6 +151,7 @@ def test_the_file_of_a_node_that_joins_changes_nothing() -> None:
         }
 
 
+@pytest.mark.slow
 def test_a_member_warns_when_another_node_lowers_the_quorum_below_its_min_replicas_to_write() -> None:
     scene = Scene(nodes=3)
     restart(scene, 2, {"min-replicas-to-write": "1"})
@@ -170,6 +173,7 @@ def test_the_quorum_of_a_connection_does_not_get_round_min_replicas_to_write() -
     assert scene.ask(0, "CONFIG SET min-replicas-to-write 0", "SET k v") == [b"OK", b"OK"]
 
 
+@pytest.mark.slow
 def test_config_set_can_be_the_first_command_of_a_new_cluster() -> None:
     scene = Scene(nodes=3)
     for process in scene.world.processes:

@@ -69,7 +69,7 @@ def test_later_writes_are_counted_at_once() -> None:
     assert client("DBSIZE") == 50
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("again", [False, True])
 def test_newer_records_that_are_only_in_the_tables_are_counted(*, again: bool) -> None:
     world, process, node = start()

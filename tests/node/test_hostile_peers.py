@@ -349,6 +349,7 @@ def test_a_malformed_rpc_is_answered_with_an_error(name: str, argument: object) 
     assert process.stopped is None
 
 
+@pytest.mark.slow
 def test_wait_without_a_command_for_its_key_does_not_stop_a_node() -> None:
     world = World(3)
     process = world.processes[0]
@@ -375,6 +376,7 @@ def test_malformed_ring_is_not_adopted() -> None:
     assert world.processes[0].node.cluster.ring == ring
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("wrong", [b"", DELTA], ids=["absent", "with elements"])
 def test_a_comparison_of_collections_needs_an_identity(wrong: bytes) -> None:
     world = World(3)

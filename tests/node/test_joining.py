@@ -159,6 +159,7 @@ def test_a_restarted_node_publishes_the_name_of_its_directory() -> None:
     assert node.membership.application_value(ME.node, DISK) == "kept"
 
 
+@pytest.mark.slow
 def test_a_restarted_node_keeps_the_addresses_of_members_that_it_has_not_met_again() -> None:
     """It forgot them after 5 seconds.
 
@@ -211,7 +212,7 @@ def test_a_node_that_has_left_closes_clients_that_come_back(command: str, redire
     assert out.deferred_closes == [1]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", [1, 2])
 def test_members_whose_addresses_the_others_have_lost_tell_them_again(
     monkeypatch: pytest.MonkeyPatch, lost: int
@@ -272,6 +273,7 @@ def test_a_node_that_others_cannot_reach_meets_no_cluster() -> None:
     )
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("host", ["127.0.0.1", "*", "10.0.0.1"])
 def test_a_node_that_knows_no_others_founds_a_cluster_unless_some_may_have_joined_it(host: str) -> None:
     """After it had lost its disk, it founded another one, and those that had joined it stayed alone."""
@@ -350,6 +352,7 @@ def test_a_fresh_node_belongs_to_a_cluster_only_once_its_ring_is_saved() -> None
     assert node.cluster.ring.encoded == ring.encoded
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("members", "own", "joins"),
     [

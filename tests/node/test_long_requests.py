@@ -146,6 +146,7 @@ def test_string_that_many_commands_of_a_turn_change_is_sent_once() -> None:
     assert [node.store.get(b"{t}7")[18:31] for node in world.nodes] == [b"y" * 12 + b"x"] * 3
 
 
+@pytest.mark.slow
 def test_write_that_exceeds_a_queue_becomes_a_hint() -> None:
     world = Links(3, proto_max_bulk_len="1mb", peer_queue_limit="48mb")
     client = world.connect()
@@ -255,7 +256,7 @@ def test_long_value_that_expires_during_its_delivery_is_delivered() -> None:
     assert not node.hints.rows
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("holder", [0, 1])
 def test_record_that_fits_into_no_frame_does_not_stop_repair(holder: int) -> None:
     world = Links(2, proto_max_bulk_len="1mb", peer_queue_limit="1mb", anti_entropy_interval="0")

@@ -35,6 +35,7 @@ def test_keys_that_expire_in_the_tables_do_not_fill_memory() -> None:
     assert scene.node(0).store.used_bytes <= MAXMEMORY + MEMTABLE_BYTES
 
 
+@pytest.mark.slow
 def test_small_changes_of_long_collections_do_not_fill_memory() -> None:
     scene = Scene(nodes=1, directives={"maxmemory": str(MAXMEMORY)}, memtable_bytes=MEMTABLE_BYTES)
     for number in range(40):

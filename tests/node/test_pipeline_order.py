@@ -43,7 +43,7 @@ class Lab:
 in_both = pytest.mark.parametrize("database", [1, 0])
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @in_both
 @pytest.mark.parametrize("first", ["INCR {t}data", SET_UNDECLARED])
 def test_a_set_does_not_overtake_a_write_on_the_leader(database: int, first: str) -> None:

@@ -158,6 +158,7 @@ def test_pause_on_the_sentinel_port_holds_only_its_clients():
     assert sentinel.take() == b"+PONG\r\n"
 
 
+@pytest.mark.slow
 def test_sentinel_port_answers_those_who_manage_it():
     world = world_of(3)
     client = at(world, SENTINEL)

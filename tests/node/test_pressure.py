@@ -204,6 +204,7 @@ def test_hints_take_a_part_of_maxmemory(monkeypatch: pytest.MonkeyPatch) -> None
     assert 1100 << 10 < node.store.used_bytes < 1300 << 10, "hints and filters displace records"
 
 
+@pytest.mark.slow
 def test_all_nodes_show_which_process_exceeds_its_memory() -> None:
     world = World(2, maxmemory="100mb")
     client, limit = world.connect(1), (150 + 32 + 150) << 20
@@ -249,6 +250,7 @@ def test_commands_that_ran_before_the_disk_was_full_are_logged() -> None:
     assert client("GET", "k") == b"1"
 
 
+@pytest.mark.slow
 def test_all_nodes_and_repairs_show_which_node_refuses_writes() -> None:
     world = World(3)
     process, client = world.processes[0], world.connect(2)

@@ -36,6 +36,7 @@ def finish_startup_scan(store, tables, *, maxmemory=0):
         )
 
 
+@pytest.mark.slow
 def test_a_start_reads_a_sample_and_estimates_the_rest():
     restored, tables = start()
     store = restored.store
@@ -45,6 +46,7 @@ def test_a_start_reads_a_sample_and_estimates_the_rest():
     assert store.keys_count() + store.residency.unread_size(range(RING_SIZE))[0] == pytest.approx(len(KEYS), rel=0.2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("maxmemory", [0, 100_000])
 def test_the_survey_ends_where_a_start_that_reads_everything_does(maxmemory):
     log = [(LOG_WRITES, [KEYS[0], record(30), KEYS[1], record(60), b"new", record(61)]), (LOG_KEYS_DROPPED, KEYS[2:9])]

@@ -47,6 +47,7 @@ def test_keys_without_a_copy_are_redirected_to_their_leader() -> None:
     assert b"errorstat_MOVED:count=%d" % len(COMMANDS) in client.ask("INFO errorstats")
 
 
+@pytest.mark.slow
 def test_replicas_and_commands_without_a_single_slot_are_not_redirected() -> None:
     world = World(5, cluster_redirect="yes")
     mine, other = key_at(world, 0, is_held=True), key_at(world, 0, is_held=False)
@@ -56,6 +57,7 @@ def test_replicas_and_commands_without_a_single_slot_are_not_redirected() -> Non
     assert client.ask(f"MSET {other} 1 {mine} 2", f"SPUBLISH {other} m", "DBSIZE") == b"+OK\r\n:0\r\n:2\r\n"
 
 
+@pytest.mark.slow
 def test_each_node_and_each_connection_chooses() -> None:
     world = World(5)
     client, key = world.connect(), key_at(world, 0, is_held=False)
@@ -134,6 +136,7 @@ def test_node_that_is_cut_off_replies_clusterdown() -> None:
     assert client.ask("RESPKV REDIRECT NO", "GET k").startswith(b"+OK\r\n-NOQUORUM")
 
 
+@pytest.mark.slow
 def test_blocked_clients_learn_that_their_node_is_cut_off() -> None:
     world = World(3, cluster_redirect="yes")
     keys = {world.leader_of(b"k%d" % number): f"k{number}" for number in range(20)}

@@ -105,6 +105,7 @@ def test_writes_of_other_keys_do_not_visit_the_tracking_clients(monkeypatch: pyt
     assert {key for (keys,) in visits for key in keys} == {b"cached", b"cart:1"}
 
 
+@pytest.mark.slow
 def test_a_pause_of_writes_leaves_the_shortcuts_open_for_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(3)
     client = world.connect(0)

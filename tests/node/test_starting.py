@@ -75,6 +75,7 @@ def test_commands_wait_while_nodes_start_seconds_apart() -> None:
     assert [reader.replies[-2:] for reader in late] == [[b"OK", b"v"]] * 2
 
 
+@pytest.mark.slow
 def test_nodes_are_not_given_up_before_they_can_be_heard() -> None:
     """After a power cut, the first node to start told the operator how to go on without the others."""
     scene = Scene(nodes=3)
@@ -99,6 +100,7 @@ def test_a_slow_start_with_an_expired_collection() -> None:
     assert scene.ask(0, "DBSIZE") == [0]
 
 
+@pytest.mark.slow
 def test_a_slow_start_with_a_clock_that_is_ahead_expires_nothing() -> None:
     """The time in which a node learns the clocks of its peers begins with its first turn."""
     scene = Scene(nodes=3)

@@ -108,6 +108,7 @@ def test_a_pause_ends_in_time_for_the_timeout_of_a_request() -> None:
     assert now < began + 0.0225
 
 
+@pytest.mark.slow
 def test_a_node_does_not_pause_between_the_steps_of_background_work() -> None:
     world = World(1)
     client = world.connect()

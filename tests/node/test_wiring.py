@@ -41,6 +41,7 @@ def world() -> World:
     return world
 
 
+@pytest.mark.slow
 def test_the_node_calls_each_hook_of_each_part(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     node, peer = world.nodes[0], world.nodes[1].me
     uncalled = {(id(part), hook): type(part) for part in parts_of(node) for hook in HOOKS if hasattr(part, hook)}

@@ -171,7 +171,7 @@ def test_keys_that_change_are_saved_with_the_expiry_of_their_value(cluster: Clus
     assert seen == {(dumped_string(b"taken"), EXPIRY_MS), (dumped_string(b"free"), 0)}
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [LIST, SET, HASH, SORTED_SET])
 def test_a_collection_that_is_evicted_between_its_pieces_is_named_and_not_left_in_part(cluster, kind):
     def elements():

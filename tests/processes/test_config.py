@@ -31,6 +31,7 @@ def test_quorums_change_under_load_and_no_write_fails(cluster: Cluster) -> None:
     load.check_replicas(cluster)
 
 
+@pytest.mark.slow
 def test_settings_survive_restarts_and_reach_nodes_that_were_down(tmp_path: Path) -> None:
     conf = tmp_path / "respkv.conf"
     conf.write_text("# a comment\nloglevel notice\ntimeout 0\n")

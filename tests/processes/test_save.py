@@ -38,6 +38,7 @@ def begin_stuck_snapshot(node):
 
 
 @pytest.mark.stock("redis-server")
+@pytest.mark.slow
 def test_redis_reads_what_bgsave_has_written_of_a_whole_cluster(tmp_path):
     directives = ["--replication-factor", "1", "--scan-scope", "primary", "--cluster-redirect", "yes"]
     with running_cluster(tmp_path, count=2, directives=[*directives, "--dbfilename", "all.rdb"]) as cluster:

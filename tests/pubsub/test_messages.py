@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
+
 from respkv.node import turns
 from respkv.transport import frames
 from tests.support.harness import World, count_replies, split_replies
@@ -98,6 +100,7 @@ def test_subscriptions_are_confirmed_to_clients_that_want_no_replies() -> None:
     assert messages_in(client.take()) == [["subscribe", "a", ""], ["message", "a", "x"]]
 
 
+@pytest.mark.slow
 def test_events_of_keys_reach_subscribers_of_any_node_once_their_changes_can_be_read() -> None:
     world = World(3)
     listener = world.connect(0)

@@ -92,6 +92,7 @@ def test_clients_are_shown_only_their_region_and_count_each_key_once() -> None:
         assert (size, len(keys), locks) == (50, 50, 1)
 
 
+@pytest.mark.slow
 def test_messages_reach_all_regions_once() -> None:
     scene = Scene(regions="eu eu us ap")
     listeners = [Listener(scene, index) for index in range(4)]

@@ -79,6 +79,7 @@ def test_a_coordinator_that_restarts_at_once_leaves_no_write_behind() -> None:
     assert scene.ask(4, f"GET {key}") == [b"v"]
 
 
+@pytest.mark.slow
 def test_a_dead_region_that_has_reached_only_one_other_leaves_them_equal() -> None:
     scene = Scene(regions="ap eu us", directives=ONLY_OWED)
     scene.cut(*scene.around("ap", "us"), breaks=True)
@@ -239,6 +240,7 @@ def test_the_last_writes_of_a_node_that_is_forgotten_while_it_runs_reach_the_oth
     scene.wait_until(lambda: scene.ask(4, "GET k") == [b"v"], within_s=10.0)
 
 
+@pytest.mark.slow
 def test_a_comparison_that_brings_45_keys_succeeds():
     """The answer 45 is the byte "-" in msgpack, with which errors begin."""
     scene = Scene(regions="eu us", directives=ONLY_OWED | {"max-hint-window": "0", "max-hints-size": "0"})

@@ -95,7 +95,7 @@ def test_a_field_that_another_region_deletes_while_it_is_settled_does_not_return
     assert scene.differences() == []
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "commands", [["SADD s a", "DEL s"], ["SADD s a"] * (INTERVALS_KEPT + 1)], ids=["reaped", "settled"]
 )

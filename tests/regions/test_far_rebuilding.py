@@ -69,7 +69,7 @@ def test_copies_in_other_regions_do_not_allow_to_discard_a_node() -> None:
     assert "only 0 other complete replicas in its region" in str(reply)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", ["emptied", "damaged", "wiped"])
 def test_the_only_node_of_a_region_gets_its_data_back_from_another_one(loss: str) -> None:
     scene = Scene(regions="eu eu eu us", directives={"anti-entropy-interval": "0"})

@@ -39,6 +39,7 @@ def test_a_node_without_a_region_joins_the_only_one():
     scene.wait_until(lambda: regions(scene) == ["eu"] * 3)
 
 
+@pytest.mark.slow
 def test_a_node_without_a_region_is_refused_if_there_are_several():
     scene = Scene(regions="eu us us", newcomers=1)
     scene.process(2).region = ""
@@ -48,6 +49,7 @@ def test_a_node_without_a_region_is_refused_if_there_are_several():
     assert "the cluster has the regions eu, us: set the directive region" in scene.node(2).joining.problem()
 
 
+@pytest.mark.slow
 def test_a_second_region_switches_the_format():
     scene = Scene(nodes=3, newcomers=1, first_format=4)
     scene.process(2).region = "us"

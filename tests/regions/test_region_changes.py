@@ -101,6 +101,7 @@ def test_a_far_copy_takes_few_round_trips() -> None:
     scene.wait_until(lambda: scene.node(1).store.keys_count() == len(keys), within_s=5.0)
 
 
+@pytest.mark.slow
 def test_a_new_region_gets_the_writes_that_its_source_lacks() -> None:
     scene = Scene(regions="eu eu eu us", newcomers=1, directives={"anti-entropy-interval": "0"})
     keys = fill(scene, 0, 90)

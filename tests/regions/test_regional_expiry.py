@@ -45,6 +45,7 @@ def test_every_key_of_a_rate_limiter_expires(window_ms: int, round_trip_s: float
     assert scene.differences() == []
 
 
+@pytest.mark.slow
 def test_a_limiter_with_expire_nx_survives_a_cut_between_its_two_commands() -> None:
     scene = Scene(regions="eu us")
     scene.ask(0, "INCR n")
@@ -166,7 +167,7 @@ def test_a_region_with_less_memory_makes_the_first_one_evict() -> None:
     assert 30_000 < live_bytes(scene, 0) == live_bytes(scene, 1) <= 50_000
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["db0-maxmemory", "maxmemory"])
 def test_a_cache_that_is_cut_off_neither_fills_up_nor_waits(limit: str) -> None:
     scene = Scene(regions="eu us", directives={limit: "100000", "maxmemory-policy": "allkeys-lru"})
@@ -208,6 +209,7 @@ def test_a_counter_keeps_the_number_that_another_region_has_dropped_at_its_forme
     assert scene.differences() == []
 
 
+@pytest.mark.slow
 def test_a_large_set_that_has_expired_in_one_region_gets_all_elements_of_the_other():
     """Both had the first elements, so a comparison leaves them out. But the expired copy gives way as a whole."""
     scene = Scene(regions="eu us", directives={"anti-entropy-interval": "0"})
@@ -224,6 +226,7 @@ def test_a_large_set_that_has_expired_in_one_region_gets_all_elements_of_the_oth
     assert scene.differences() == []
 
 
+@pytest.mark.slow
 def test_a_region_gets_the_delta_that_it_has_ignored_for_an_expiry_that_was_cancelled():
     """The network partition is so short that it causes no comparison itself."""
     scene = Scene(regions="eu us", directives={"anti-entropy-interval": "0"})
@@ -238,6 +241,7 @@ def test_a_region_gets_the_delta_that_it_has_ignored_for_an_expiry_that_was_canc
     assert [scene.ask(index, "SMISMEMBER k eu us") for index in (0, 1)] == [[[1, 1]]] * 2
 
 
+@pytest.mark.slow
 def test_a_region_gets_back_the_element_that_it_has_discarded_with_its_expired_copy():
     """The whole key that replaces the expired copy lacks an element that is still on its way to the sender."""
     scene = Scene(regions="eu us ap", directives={"anti-entropy-interval": "0"})

@@ -97,7 +97,7 @@ def test_a_write_that_arrives_later_does_not_replace_a_later_one():
     assert [scene.ask(index, "GET k") for index in (0, 3)] == [[b"second"]] * 2
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("claim", ["XAUTOCLAIM s g other 0 0", "XCLAIM s g other 0 1-1 2-1 3-1"])
 def test_a_claim_does_not_take_an_entry_on_its_way_for_a_deleted_one(claim):
     """It was no longer pending, so no consumer got it again."""
@@ -155,6 +155,7 @@ def test_a_write_that_enters_at_another_replica_wakes_those_who_wait_at_the_lead
     assert waiter.replies == [[b"q", b"a"]]
 
 
+@pytest.mark.slow
 def test_a_large_collection_is_offered_again_if_the_answer_is_lost(monkeypatch):
     """The link back was reset. The sender's own link stayed, so it waited for ten minutes."""
     monkeypatch.setattr(sections, "CELLS_MAX", 2)

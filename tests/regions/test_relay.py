@@ -201,6 +201,7 @@ def test_the_writes_on_a_broken_link_become_hints_over_several_turns(monkeypatch
     assert max(turns.values()) <= count // 4
 
 
+@pytest.mark.slow
 def test_the_lag_has_the_age_of_writes_for_which_there_was_no_hint():
     scene = Scene(regions="eu us", directives={"max-hints-size": "1"})
     scene.cut(*scene.around("us"), breaks=True)
@@ -241,6 +242,7 @@ def test_wait_counts_the_copies_that_are_left_if_n_is_lowered_while_it_waits():
     assert reader.replies == [b"OK", 1]
 
 
+@pytest.mark.slow
 def test_the_lag_keeps_its_age_when_the_hints_for_dead_keys_are_dropped():
     scene = Scene(regions="eu us", directives={"max-dead-keys-size": "1"})
     scene.cut(*scene.around("us"), breaks=True)

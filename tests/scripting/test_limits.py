@@ -45,7 +45,7 @@ def test_endless_script_is_stopped(interpreter: Interpreter, script: str) -> Non
     assert evaluate(interpreter, b"return 1") == b":1\r\n"
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "script",
     [

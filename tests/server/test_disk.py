@@ -212,6 +212,7 @@ async def progress_between_steps(run, freeze: Freeze) -> set[int]:
     return seen
 
 
+@pytest.mark.slow
 async def test_other_tasks_run_during_a_freeze(tmp_path: Path) -> None:
     async with running(tmp_path) as run:
         freeze = Freeze(
@@ -341,6 +342,7 @@ async def test_scan_returns_all_rows_with_the_same_hash(tmp_path: Path) -> None:
         ]
 
 
+@pytest.mark.slow
 async def test_purge_deletes_old_records_in_the_background(tmp_path: Path) -> None:
     async with running(tmp_path) as run:
         for start in range(0, 5_000, 500):

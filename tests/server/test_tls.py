@@ -59,7 +59,7 @@ def connect(*, client: ssl.SSLContext, server: ssl.SSLContext) -> ssl.SSLObject:
     return ends[1]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(("allowed", "other"), [("TLSv1.2", "TLSv1.3"), ("TLSv1.3", "TLSv1.2")])
 def test_protocols_bind_clients_and_both_ends_of_links(authority: Authority, allowed: str, other: str) -> None:
     strict = contexts(authority, protocols=f"tlsv1.1 {allowed}")

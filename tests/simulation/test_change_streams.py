@@ -77,6 +77,7 @@ def test_a_change_during_a_report_is_named_again() -> None:
     assert scene.news() == [f"{key} changed"]
 
 
+@pytest.mark.slow
 def test_names_wait_for_the_end_of_an_outage() -> None:
     scene = Apart()
     scene.process(scene.home).kill()
@@ -117,6 +118,7 @@ def test_a_full_backlog_becomes_a_rescan() -> None:
     assert "k* rescan" in scene.news_after_outage()
 
 
+@pytest.mark.slow
 def test_a_join_names_no_key() -> None:
     scene = Streamed(nodes=3, newcomers=1)
     assert scene.ask(0, *(f"SET k{number} v" for number in range(20))) == [b"OK"] * 20
@@ -151,6 +153,7 @@ def test_the_sender_starts_again_after_an_exception() -> None:
     assert "planted" in problem
 
 
+@pytest.mark.slow
 def test_a_node_that_was_down_during_a_flush_causes_no_second_rescan() -> None:
     scene = Streamed(nodes=3)
     absent = (scene.home + 1) % 3
@@ -163,6 +166,7 @@ def test_a_node_that_was_down_during_a_flush_causes_no_second_rescan() -> None:
     assert scene.news() == []
 
 
+@pytest.mark.slow
 def test_a_replica_that_is_rebuilt_in_place_names_the_keys_that_it_lacked() -> None:
     scene = Streamed(nodes=3)
     key, late = scene.key_of(primary=scene.home), (scene.home + 1) % 3

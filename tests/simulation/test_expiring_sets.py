@@ -38,6 +38,7 @@ def test_adding_a_member_again_does_not_undo_its_extension() -> None:
     assert [scene.ask(index, "SPEXPIRETIME k MEMBERS 1 m") for index in (0, 1)] == [[[LATE_MS]]] * 2
 
 
+@pytest.mark.slow
 def test_a_replica_counts_rightly_after_a_large_removal() -> None:
     scene = Scene(nodes=3)
     key, count = scene.key_of(primary=0), sections.CELLS_MAX + 1

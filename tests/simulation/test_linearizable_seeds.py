@@ -8,7 +8,8 @@ from respkv.simulation.verdict import play
 from tests.simulation.scene import Scene
 
 
-@pytest.mark.slow
+@pytest.mark.quick
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("seed", range(1, 11))
 def test_seed(seed):
     assert play(draw_linearizable(seed)).violations == [], f"python tools/simulate.py --linearizable --seed {seed} -v"

@@ -8,6 +8,7 @@ from respkv.simulation.verdict import play
 from respkv.simulation.world import World
 
 
+@pytest.mark.slow
 def test_a_join_a_leave_and_a_replacement_are_each_drawn_with_every_feature():
     drawn = [draw_mixed(seed, forced=RING_CHANGES) for seed in range(FIRST_STREAM_SEED, FIRST_STREAM_SEED + 200)]
     assert all(len(scenario.factors) > 1 for scenario in drawn)

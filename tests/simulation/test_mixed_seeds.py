@@ -34,6 +34,7 @@ def test_a_copy_that_follows_change_streams_differs_only_if_names_are_dropped():
     assert any("a change stream has missed a change" in each for each in violations)
 
 
+@pytest.mark.slow
 def test_each_feature_is_drawn_with_and_without_each_other_one():
     drawn = [draw_features(seed) for seed in range(500)]
     for one, other in PAIRS:
@@ -57,6 +58,7 @@ def test_a_feature_of_keys_meets_shards_only_in_them():
     assert effects.pairs() == {(Feature.FILTERS, Feature.INDEXES), (Feature.FILTERS, Feature.SHARDS)}
 
 
+@pytest.mark.slow
 def test_each_seed_has_more_data_than_memory():
     assert all(scenario.stocked and scenario.settings().maxmemory for scenario in map(draw_mixed, range(200)))
 
@@ -65,6 +67,7 @@ def test_the_search_for_what_meets_shards_has_all_features():
     assert set().union(*WITH_SHARDS) == set(Feature) - {Feature.SHARDS}
 
 
+@pytest.mark.slow
 def test_a_paged_seed_keeps_the_format_that_its_shards_need():
     for scenario in (mostly_collections(draw_mixed(seed, forced={Feature.SHARDS})) for seed in range(100)):
         assert formats.SHARDS.is_in(scenario.newest_format)

@@ -27,6 +27,7 @@ STORIES = {
 """The seed of a cluster, and the few actions that replace its own. A change of the node does not shift them."""
 
 
+@pytest.mark.quick
 @pytest.mark.slow_cases
 @pytest.mark.parametrize("name", STORIES)
 def test_story(name):

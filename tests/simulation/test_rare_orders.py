@@ -20,6 +20,7 @@ READ_ONE = {**STRICT, "read-quorum": "one", "write-quorum": "all"}
 MANY = " ".join(f"e{number}" for number in range(3000))
 
 
+@pytest.mark.slow
 def test_a_command_does_not_use_answers_that_are_older_than_itself() -> None:
     scene = Scene(directives={**STRICT, "request-timeout": "5000"})
     key = scene.key_of(primary=0)
@@ -72,6 +73,7 @@ def test_a_forwarded_version_grows_old_on_a_slow_link() -> None:
     assert late.receive() == 0
 
 
+@pytest.mark.slow
 def test_a_leader_that_no_replica_hears_changes_nothing() -> None:
     """The checks allow a command that has timed out to take effect."""
     scene = Scene(directives=STRICT)
@@ -134,6 +136,7 @@ def test_a_large_collection_is_repaired_in_several_deltas() -> None:
     check_equal(scene)
 
 
+@pytest.mark.slow
 def test_a_leader_that_has_lost_its_last_write_does_not_remove_it_elsewhere() -> None:
     scene = Scene(directives=READ_ONE)
     key, leader = scene.key_of(primary=0), scene.process(0)
@@ -162,6 +165,7 @@ def test_a_fallback_does_not_replace_a_sibling_that_it_has_handed_on() -> None:
     assert siblings_count(held_record(owner, key.encode())) == 2
 
 
+@pytest.mark.slow
 def test_a_node_that_starts_sends_what_only_its_log_has() -> None:
     scene = Scene(directives={**STRICT, "write-quorum": "one"})
     scene.cut((0, 1), (0, 2), breaks=True)
@@ -173,6 +177,7 @@ def test_a_node_that_starts_sends_what_only_its_log_has() -> None:
     assert scene.differences() == []
 
 
+@pytest.mark.slow
 def test_with_appendfsync_always_a_write_survives_a_power_cut_right_after_its_reply() -> None:
     scene = Scene(nodes=1, sync_s=(0.2, 0.2), directives={"appendfsync": "always"})
     for count in range(1, 9):
@@ -182,6 +187,7 @@ def test_with_appendfsync_always_a_write_survives_a_power_cut_right_after_its_re
         scene.run(3.0)
 
 
+@pytest.mark.slow
 def test_a_ring_that_only_its_proposer_knows_is_the_next_one_on_all_nodes() -> None:
     """Its second voter loses its power at once, and then votes with the third one."""
     scene = Scene(sync_s=(0.05, 0.05))
@@ -203,6 +209,7 @@ def test_a_ring_that_only_its_proposer_knows_is_the_next_one_on_all_nodes() -> N
     assert propose(2).encoded == chosen.encoded
 
 
+@pytest.mark.slow
 def test_a_node_that_has_lost_its_data_does_not_say_that_a_key_is_missing() -> None:
     scene = Scene(directives=READ_ONE)
     assert scene.ask(0, "SET k v") == [b"OK"]

@@ -68,6 +68,7 @@ def assert_right(store: Store) -> None:
     assert list(trees.roots) == list(expected.roots)
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(left=PAIRS, right=PAIRS, common=PAIRS, looks=st.lists(st.booleans(), min_size=3, max_size=3))
 def test_two_stores_have_equal_trees_if_and_only_if_their_records_are_equal(

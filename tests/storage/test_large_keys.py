@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 from collections import Counter
 
+import pytest
+
 from respkv.keyspace.heat import COUNTERS_MAX, HotKeys
 from respkv.storage.large_keys import GROUP_KEYS_MAX, GROUPS_MAX, KEPT, KEY_BYTES_MAX, NOTES_AT_ONCE
 from respkv.storage.store import Store
@@ -20,6 +22,7 @@ def known(store: Store) -> dict[bytes, int]:
     return {key: size.value_bytes for key in large_keys.candidates() if (size := large_keys.size_of(key, 0))}
 
 
+@pytest.mark.slow
 def test_a_key_is_known_or_within_the_bound_of_what_was_passed_over() -> None:
     store, rng = Store(ring_size=8), random.Random(1)
     sizes: dict[bytes, int] = {}

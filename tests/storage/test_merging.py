@@ -122,6 +122,7 @@ def test_stores_with_the_same_records_are_equal(steps: list[tuple[str, int, int]
         assert not records.is_reapable(record) or KEY in store.key_counts.reapable[replicas.partition]
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(STEPS, st.tuples(*[st.integers(0, 9)] * 3))
 def test_merging_respects_identities(steps: list[tuple[str, int, int]], clocks: tuple[int, ...]) -> None:

@@ -56,6 +56,7 @@ def test_open_collections_are_packed_once_they_are_idle() -> None:
     assert len(open_record(store.get_whole(b"1")).parts[SET]) == 101
 
 
+@pytest.mark.slow
 def test_before_format_8_large_collections_stay_in_memory_packed_by_section() -> None:
     store = Store(ring_size=16)
     store.residency.bound(1)
@@ -125,6 +126,7 @@ def test_a_fallback_does_not_pack_everything_that_it_has_seen_removed_after_each
     assert not store.open(store.partition(b"k"), b"k").count()
 
 
+@pytest.mark.slow
 def test_a_large_collection_that_was_written_anew_is_freed_in_many_steps() -> None:
     leader, store = Collection(CausalContext()), Store(ring_size=16)
     part = leader.part(SET, pack_stamp(STAMP) + b"an actor")

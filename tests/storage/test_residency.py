@@ -180,6 +180,7 @@ def test_long_keys_that_do_not_exist_are_remembered_up_to_a_total_length() -> No
     assert (sum(map(len, store.partitions)), store.residency.surplus_absent_count()) == (10, 0)
 
 
+@pytest.mark.slow
 def test_partitions_that_fill_memory_one_after_another_give_their_tables_back() -> None:
     """A client that reads the keys in the order of SCAN does that, and so does a copy."""
     store = Store(ring_size=16)

@@ -255,7 +255,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
             assert all(key in slot.keys for key, slot in volatile.items())
 
 
-TestStore = StoreAgainstModel.TestCase
+TestStore = pytest.mark.slow(StoreAgainstModel.TestCase)
 TestStore.settings = settings(max_examples=80, stateful_step_count=40)
 
 

@@ -82,6 +82,7 @@ def test_a_snapshot_stays_a_copy_without_its_hold_and_after_it_has_had_another_a
     assert role_of(snapshot) is Role.COPY
 
 
+@pytest.mark.slow
 def test_a_copy_takes_over_only_when_the_original_is_silent_and_then_the_original_is_the_copy(
     disk, snapshot_of, tmp_path
 ):

@@ -72,6 +72,7 @@ def test_latest_is_the_last_moment_with_all_acknowledged_writes(three, tmp_path)
     assert "acknowledged writes may be missing" in doubtful.faults[0]
 
 
+@pytest.mark.slow
 def test_a_node_whose_chain_has_ended_counts_again_once_its_next_start_continues_it(three, tmp_path):
     three[0].write(50)
     three[0].uploader.upload()
@@ -118,6 +119,7 @@ def test_nothing_is_restored_if_no_node_can_stand_in(disk, tmp_path):
         keys_in(moment_of(tmp_path, 250))
 
 
+@pytest.mark.slow
 def test_a_stray_file_a_node_without_archive_and_a_later_format_are_named(three, tmp_path, capsys, monkeypatch):
     def faults():
         code = respkv("archive", tmp_path / "archive")
@@ -205,6 +207,7 @@ def test_the_choice_of_clusters_names_their_nodes(three, tmp_path, capsys):
     assert "cluster c1c1c1c1 has the nodes 11111111, 22222222, 33333333" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_verify_fails_for_an_archive_that_is_too_old_or_from_the_future(disk, tmp_path, capsys):
     now_ms = time.time_ns() // 1_000_000
     play([disk], [now_ms - HOUR_MS, now_ms - HOUR_MS + 1])

@@ -23,6 +23,7 @@ from tests.storage.logs import flip, last_segment
 from tests.support.command_line import respkv
 
 
+@pytest.mark.slow
 def test_bytes_that_a_power_cut_takes_back_were_never_shipped(disk, tmp_path):
     disk.write(20)
     synced = last_segment(disk.directory / "log").stat().st_size

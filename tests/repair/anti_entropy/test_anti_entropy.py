@@ -135,6 +135,7 @@ def make_exchanges_last(monkeypatch: pytest.MonkeyPatch, *, seconds: int) -> Non
     monkeypatch.setattr("respkv.repair.anti_entropy.differences.YOUNG_MS", 1000 * seconds)
 
 
+@pytest.mark.slow
 def test_a_process_that_was_stopped_waits_for_its_links_before_it_compares() -> None:
     scene = Scene(nodes=3, directives={**NO_HINTS, "anti-entropy-interval": "600"})
     scene.run(3.0)
@@ -149,6 +150,7 @@ def test_a_process_that_was_stopped_waits_for_its_links_before_it_compares() -> 
     assert stopped.figures.exchanges_failed == 0
 
 
+@pytest.mark.slow
 def test_an_overdue_exchange_waits_for_gossip_about_hints() -> None:
     """It began as soon as the other node had returned, and sent what the hints were about to deliver."""
     scene = Scene(nodes=2, directives={"anti-entropy-interval": "5"})
@@ -235,6 +237,7 @@ def test_replicas_that_are_away_are_reported() -> None:
 # --- what is compared
 
 
+@pytest.mark.slow
 def test_writes_on_their_way_are_not_repaired() -> None:
     scene = Scene(nodes=3, directives={**NEVER, "sloppy-quorum": "no"}, delay_s=(0.001, 0.02))
     writers = [scene.send(index, *(f"SET hot{number % 7} {number}" for number in range(400))) for index in range(3)]
@@ -318,6 +321,7 @@ def test_hashes_that_look_like_an_error_are_not_taken_for_one() -> None:
 # --- broken links and slow disks
 
 
+@pytest.mark.slow
 def test_an_exchange_ends_when_its_link_breaks_or_the_other_node_dies(monkeypatch: pytest.MonkeyPatch) -> None:
     scene = Scene(nodes=2, directives=NEVER, delay_s=(0.2, 0.3))
     fill(scene, 1)

@@ -85,7 +85,7 @@ def test_few_long_elements_are_copied_from_the_tables_to_a_new_replica() -> None
     assert lengths(scene, key) == [JOBS_COUNT] * 3
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.usefixtures("_short_frames")
 def test_what_one_command_has_written_reaches_the_replicas_although_it_fits_into_no_frame() -> None:
     scene = Scene(directives=QUIET)
@@ -163,6 +163,7 @@ def test_clients_wait_for_elements_while_the_leader_catches_up(monkeypatch: pyte
     assert lengths(scene, key)[0] < 999
 
 
+@pytest.mark.slow
 def test_a_read_that_finds_an_element_on_one_replica_gives_it_to_its_whole_quorum_first(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

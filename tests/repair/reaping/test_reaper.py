@@ -152,6 +152,7 @@ def test_tombstone_stays_while_a_fallback_has_a_hint_or_a_copy(*, is_hint: bool)
     scene.wait_until(lambda: not reapable(scene))
 
 
+@pytest.mark.slow
 def test_tombstone_stays_until_all_replicas_have_it() -> None:
     scene = Scene(nodes=3, directives={**GRACE, "anti-entropy-interval": "0"})
     scene.ask(0, "SET k v", "DEL k")

@@ -36,6 +36,7 @@ def write_without(scene: Scene, unreachable: int, value: str) -> None:
     scene.run(3.0)
 
 
+@pytest.mark.slow
 def test_the_votes_of_a_copied_directory_do_not_count() -> None:
     """The copy was made before the node voted for a ring that only the proposer knows."""
     scene = Scene()

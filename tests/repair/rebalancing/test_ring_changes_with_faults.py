@@ -47,6 +47,7 @@ def test_a_node_that_was_removed_while_it_was_away_returns_without_deleted_keys(
     assert scene.differences() + scene.strays() == []
 
 
+@pytest.mark.slow
 def test_two_operators_at_once_change_the_ring_one_after_the_other() -> None:
     scene = Scene(nodes=6, directives=SIX)
     fill(scene)

@@ -471,6 +471,7 @@ def test_copies_of_an_overruled_change_of_n_are_deleted(*, restarts: bool) -> No
     scene.wait_until(lambda: not any(any(node.store.key_counts.reapable) for _, node in scene.world.nodes()))
 
 
+@pytest.mark.slow
 def test_fallback_copy_without_room_for_a_hint_is_not_logged_again() -> None:
     scene = Scene(nodes=4, directives={"max-hints-size": "1", "write-quorum": "all", "anti-entropy-interval": "0"})
     key = scene.key_of(primary=0, without=3)

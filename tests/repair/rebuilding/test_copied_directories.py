@@ -89,6 +89,7 @@ def test_a_cluster_of_copies_serves_with_its_data(count):
     scene.wait_until(lambda: not any(process.disk.files.get(COPIED_NAME) for process in scene.world.processes))
 
 
+@pytest.mark.slow
 def test_a_copy_without_linearizable_databases_counts_at_once_and_stays_as_it_is():
     scene = Scene()
     Copy(scene.process(0)).put_back()

@@ -39,7 +39,7 @@ def said(scene: Scene, text: str) -> bool:
     return any(text in line for _, line in scene.world.trace.lines)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_a_founder_without_its_disk_is_replaced_by_a_new_node_at_its_address(nodes: int) -> None:
     scene = filled(nodes)

@@ -45,7 +45,7 @@ def has_all(scene: Scene) -> bool:
     return all(scene.ask(1, f"GET {key}") == [b"v"] for key in KEYS[::7])
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("appendfsync", ["always", "everysec", "no"])
 def test_power_cut_takes_nothing_from_a_node_that_was_just_rebuilt(appendfsync: str) -> None:
     scene, process = emptied(appendfsync=appendfsync)

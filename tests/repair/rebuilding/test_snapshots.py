@@ -54,7 +54,7 @@ def assert_nothing_has_returned(scene):
         assert scene.ask(process.index, "SMEMBERS reused") == [[b"new"]]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("layout", "directives", "restored"),
     [

@@ -73,6 +73,7 @@ def test_the_nearest_vectors_come_from_all_nodes():
     assert client(*query, "RETURN", 1, "d", "SORTBY", "n", "LIMIT", 0, 1) == [4, b"p18", [b"d", b"5.0625"]]
 
 
+@pytest.mark.slow
 def test_expired_keys_and_fields_are_not_found():
     play(
         World(3),
@@ -169,6 +170,7 @@ def test_any_pattern_that_allows_all_keys_of_an_index_covers_it(pattern, covers)
     assert reply == [0] if covers else str(reply).startswith("NOPERM")
 
 
+@pytest.mark.slow
 def test_a_node_that_indexes_fill_refuses_more_and_recovers():
     world = World(1, maxmemory="1mb")
     client = world.connect()

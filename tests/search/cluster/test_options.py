@@ -70,6 +70,7 @@ def test_a_hold_refuses_the_options_only_in_a_format_that_release_0_7_0_reads(fi
     assert reply in str(scene.ask(0, "FT.CREATE i NOFREQS SCHEMA t TEXT")[0])
 
 
+@pytest.mark.slow
 def test_tag_values_are_those_of_the_present_documents(monkeypatch):
     world = World(3)
     play(
@@ -92,6 +93,7 @@ def test_tag_values_are_those_of_the_present_documents(monkeypatch):
     play(world, "0 FT.TAGVALS i g -> -ERR FT.TAGVALS is limited to 2 tags...")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("copies", [1, 3])
 def test_tag_values_cover_all_partitions_or_fail(copies):
     scene = Scene(nodes=4, directives={"replication-factor": str(copies)})

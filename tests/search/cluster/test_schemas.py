@@ -19,6 +19,7 @@ COUNT = 20
 OLD, NEW = "FT.SEARCH i @t:{a} LIMIT 0 0", "FT.SEARCH i * FILTER n 0 4 LIMIT 0 0"
 
 
+@pytest.mark.slow
 def test_an_alias_names_its_index_until_either_is_deleted(monkeypatch):
     monkeypatch.setattr(catalog, "ALIASES_MAX", 2)
     play(

@@ -20,6 +20,7 @@ from respkv.storage.log_format import RECORD_OVERHEAD_BYTES, segment_path
 from tests.storage.logs import OWNER, Records, appended_bytes, fill, last_segment, open_log, recover, some_records
 
 
+@pytest.mark.slow
 def test_appended_records_are_read_back_with_their_positions(tmp_path: Path) -> None:
     log, records, recovery = open_log(tmp_path)
     assert (records, recovery.damages) == ([], [])

@@ -256,6 +256,7 @@ os.kill(os.getpid(), 9)
 """
 
 
+@pytest.mark.slow
 def test_flushed_rows_survive_a_kill(tmp_path: Path) -> None:
     killed = subprocess.run(
         [sys.executable, "-c", WRITER, str(tmp_path / "tables")], cwd=Path(__file__).parents[3], check=False
@@ -287,7 +288,7 @@ def make_damaged_tables(directory: Path) -> list[tuple[int, bytes]]:
     return keys
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("open_files_max", [12, 512])
 def test_the_cache_answers_as_the_disk_would_or_not_at_all(tmp_path: Path, open_files_max: int) -> None:
     rng, options = random.Random(1), TablesOptions(block_cache_bytes=1 << 20, open_files_max=open_files_max)
@@ -322,6 +323,7 @@ def test_the_cache_does_not_take_a_damaged_row_for_absent(tmp_path: Path) -> Non
     tables.close()
 
 
+@pytest.mark.slow
 def test_every_way_of_reading_reports_a_damaged_block(tmp_path: Path) -> None:
     keys = make_damaged_tables(tmp_path)
     tables = Tables(tmp_path)
