@@ -72,6 +72,7 @@ def test_each_case_runs_without_an_error_and_keeps_the_size_of_its_keys():
     assert failures == {}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("text", ["GET missing", "SCARD missing", "NOSUCH", "MULTI; SET k v; LPOP k; EXEC"])
 def test_an_error_or_a_miss_fails_a_case(text):
     with pytest.raises(ReplyError):

@@ -87,6 +87,7 @@ def test_a_restore_undoes_a_flush() -> None:
     assert [names(restore(archive, moment)) for moment in moments] == [{"flushed"}, set(), {"later"}]
 
 
+@pytest.mark.slow
 def test_a_restore_has_the_writes_of_both_sides_of_a_cut() -> None:
     scene = Scene(regions="eu us")
     archive = Archive(scene.world, random.Random(1))

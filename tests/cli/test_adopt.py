@@ -116,6 +116,7 @@ def test_an_interrupted_command_is_repeated_even_without_its_token(tmp_path, mon
     assert len(ids_of(*folders) - before) == 1 == len(ids_of(*folders))
 
 
+@pytest.mark.slow
 def test_one_wrong_argument_changes_no_directory(tmp_path, capsys, monkeypatch):
     a, running, left, damaged, newer = make_cluster(tmp_path / "one", "abcde")
     (foreign,) = make_cluster(tmp_path / "other", "f")

@@ -19,8 +19,8 @@ def test_help_names_every_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert set(COMMANDS) <= set(capsys.readouterr().out.split())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in COMMANDS if name != "version"])
-@pytest.mark.slow_cases
 def test_help_explains_the_exit_codes(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert respkv(name, "--help") == 0
     assert "Exit code 0" in " ".join(capsys.readouterr().out.split())

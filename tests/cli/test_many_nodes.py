@@ -5,6 +5,7 @@ from __future__ import annotations
 import weakref
 from itertools import product
 
+import pytest
 from msgspec.structs import replace
 
 from respkv.cli.console.events import Events
@@ -31,6 +32,7 @@ def status_with(changes):
     return Status(CLUSTER, [replace(node, **changes.get(index, {})) for index, node in enumerate(NODES)])
 
 
+@pytest.mark.slow
 def test_unhealthy_nodes_come_first_in_a_large_table_only(capsys):
     def names(status):
         print_parts(table(status))

@@ -39,6 +39,7 @@ def short(node: str) -> bytes:
     return bytes.fromhex(node[:16])
 
 
+@pytest.mark.slow
 def test_both_protocols_spread_values_and_count_their_own_traffic() -> None:
     for directives in (GOSSIP, BROADCAST):
         world = World(5, settings=directives)

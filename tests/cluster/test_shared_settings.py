@@ -46,6 +46,7 @@ def test_writes_after_flushall_stay() -> None:
             assert client.ask("GET k") == b"$3\r\nnew\r\n"
 
 
+@pytest.mark.slow
 def test_flushall_drops_hints() -> None:
     world = World(3)
     world.crash(2)

@@ -257,6 +257,7 @@ def test_a_script_that_invents_keys_without_end_is_ended() -> None:
     assert "the names of its keys take more than 1 MiB" in str(reply)
 
 
+@pytest.mark.slow
 def test_other_nodes_send_a_script_once_however_often_it_is_named() -> None:
     world = World(2)
     source = b"return 1 --" + VALUE

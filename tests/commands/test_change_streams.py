@@ -202,6 +202,7 @@ def test_a_stream_without_a_pattern_needs_all_keys() -> None:
     )
 
 
+@pytest.mark.slow
 def test_status_and_info_show_a_stopped_sender_until_its_names_have_arrived() -> None:
     world = watched()
     client = world.connect()

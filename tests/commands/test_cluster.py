@@ -69,6 +69,7 @@ def test_the_map_of_a_new_cluster_is_short_and_names_the_replicas(count: int) ->
     assert [last - first + 1 for first, last, *nodes in entries if len(nodes) < 3] == [16] * count
 
 
+@pytest.mark.slow
 def test_shards() -> None:
     world = World(3)
     world.crash(1)

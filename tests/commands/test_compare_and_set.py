@@ -113,6 +113,7 @@ def test_both_sides_of_a_cut_succeed_unless_the_database_is_linearizable() -> No
     assert scene.ask(0, "GET k", "SELECT 2", "GET k") == [b"4", b"OK", b"4"]
 
 
+@pytest.mark.slow
 def test_scripts_transactions_and_rights() -> None:
     play(
         World(3),

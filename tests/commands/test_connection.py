@@ -226,6 +226,7 @@ def test_reply_off_and_skip_suppress_replies(nodes: int) -> None:
 # --- READONLY
 
 
+@pytest.mark.slow
 def test_readonly_reads_from_one_replica() -> None:
     world = World(3, read_quorum="all", sloppy_quorum="no")
     world.connect().ask("SET a 1")
@@ -244,6 +245,7 @@ def test_readonly_reads_from_one_replica() -> None:
     )
 
 
+@pytest.mark.slow
 def test_a_readonly_transaction_needs_the_quorums_of_its_writes() -> None:
     world = World(3, sloppy_quorum="no", read_quorum="all", write_quorum="one")
     world.crash(2)
@@ -277,7 +279,7 @@ def stale_leader() -> Connection:
     return world.connect(leader)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lines", "end"),
     [
@@ -298,6 +300,7 @@ def test_readonly_does_not_apply_to_commands_that_may_write(
 # --- the end
 
 
+@pytest.mark.slow
 def test_quit_answers_only_earlier_commands() -> None:
     world = World(3)
     client = world.connect()
@@ -308,6 +311,7 @@ def test_quit_answers_only_earlier_commands() -> None:
     assert world.connect(1).ask("GET a") == b"$1\r\n2\r\n"
 
 
+@pytest.mark.slow
 def test_a_malformed_request_closes_the_connection_after_earlier_replies() -> None:
     world = World(3)
     client = world.connect()

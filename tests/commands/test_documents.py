@@ -199,7 +199,7 @@ def test_deletions_do_not_read_the_other_members_again(monkeypatch):
 # --- with other features
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("database", [0, 1, 2], ids=["spread", "together", "linearizable"])
 @pytest.mark.parametrize("way", ["alone", "transaction", "script", "long script"])
 def test_all_writes_work_everywhere_keep_the_expiry_and_have_their_events(way, database):
@@ -257,6 +257,7 @@ def test_mget_and_mset_take_keys_of_all_partitions(database):
     )
 
 
+@pytest.mark.slow
 def test_users_need_the_rights_for_what_a_reply_shows():
     play(
         World(3),

@@ -129,6 +129,7 @@ def test_what_is_too_large_is_refused_and_changes_nothing(monkeypatch):
     play(world, "0 BF.INSERT one CAPACITY 1 ITEMS a b -> [1 -ERR the filter is full: a Bloom filter can take...]")
 
 
+@pytest.mark.slow
 def test_a_full_node_refuses_items_and_still_finds_them():
     world = World(maxmemory="1mb")
     client = world.connect()

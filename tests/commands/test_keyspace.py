@@ -25,7 +25,7 @@ def scan_all(client: Connection, *options: str | int) -> list[bytes]:
     raise AssertionError("SCAN does not end")
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 3, 5])
 def test_every_node_returns_all_keys(count: int) -> None:
     world = World(count)
@@ -123,6 +123,7 @@ def test_other_replicas_answer_for_a_dead_node() -> None:
     assert sorted(scan_all(client)) == sorted(names)
 
 
+@pytest.mark.slow
 def test_without_a_live_replica_of_some_partitions_there_is_no_quorum() -> None:
     world = World(3, replication_factor="1")
     fill(world, 10)

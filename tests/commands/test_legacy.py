@@ -57,6 +57,7 @@ def test_preference_list_ring_and_hints_while_a_node_is_down():
     assert client("CLUSTER", "BUMPEPOCH") == b"STILL %d" % ring["epoch"]
 
 
+@pytest.mark.slow
 def test_version():
     client = World(3, conflict_resolution_prefix="cart: siblings").connect()
     assert pairs(client("RESPKV", "VERSION", "a")) == {"vector": [], "siblings": []}

@@ -41,6 +41,7 @@ def test_malformed_hints_are_ignored() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_replicas_that_lack_writes_are_not_asked_for_keys() -> None:
     world = World(3)
     context = world.processes[0].node.context

@@ -132,6 +132,7 @@ def test_events_of_keys_are_those_of_redis(tmp_path: Path, nodes: int, database:
             assert arranged(events_in(our_listener.take())) == arranged(events_in(data)), words
 
 
+@pytest.mark.slow
 def test_msetex_with_a_time_that_has_passed_has_the_events_of_set() -> None:
     world = World(3, notify_keyspace_events="EAn")
     client, listener = world.connect(0), world.connect(1)

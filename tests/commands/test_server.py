@@ -47,6 +47,7 @@ def test_a_node_that_stops_answers_first(words: tuple[str, ...], reply: bytes) -
     assert client.output == reply
 
 
+@pytest.mark.slow
 def test_a_node_that_stops_does_not_wait_for_the_disk_for_others() -> None:
     """With `maxmemory`, other nodes always ask for keys that have to be loaded.
 

@@ -339,7 +339,7 @@ def test_resolve_replaces_exactly_what_its_context_has_seen(world: World) -> Non
     assert siblings(world, "k") == {"last"}
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 def test_contexts_of_other_keys_and_forged_contexts_are_refused(world: World) -> None:
     client = world.connect(0)
     client.ask("SET k v", "SET other v")

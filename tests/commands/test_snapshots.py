@@ -63,6 +63,7 @@ def test_save_holds_only_its_client_and_a_failure_shows_until_the_next_success(w
     assert state_of(other) == ("0", "ok")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("cause", "status"), [("cancel", "ok"), ("disk", "err")])
 def test_a_snapshot_is_given_up(world, cause, status):
     client = world.connect()

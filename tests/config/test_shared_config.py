@@ -91,6 +91,7 @@ def test_merging_is_a_join(left: SharedConfig, middle: SharedConfig, right: Shar
     assert merge(merge(left, middle), right) == merge(left, merge(middle, right))
 
 
+@pytest.mark.slow
 @given(values(), values())
 def test_merging_takes_the_later_config_and_the_higher_floor(left: SharedConfig, right: SharedConfig) -> None:
     merged = merge(left, right)
@@ -103,6 +104,7 @@ def test_merging_takes_the_later_config_and_the_higher_floor(left: SharedConfig,
     )
 
 
+@pytest.mark.slow
 @given(values(), values())
 def test_equal_values_and_no_others_have_equal_bytes_and_fingerprints(left: SharedConfig, right: SharedConfig) -> None:
     assert decode(encode(left)) == left

@@ -55,6 +55,7 @@ def test_a_connection_keeps_the_quorums_of_its_database_that_it_has_not_chosen()
     assert ask_in(scene, follower, 1, "INCR n", "WAIT 2 1") == [1, 2]
 
 
+@pytest.mark.slow
 def test_a_rebuild_is_refused_if_one_database_may_lose_writes():
     scene = Scene(nodes=3, first_format=formats.DATABASES.format, directives={"db7-write-quorum": "one"})
     (reply,) = scene.ask(0, f"RESPKV REBUILD {scene.process(1).me}")

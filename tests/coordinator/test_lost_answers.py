@@ -9,6 +9,7 @@ from respkv.transport.steps import RpcRequest
 from tests.simulation.scene import Scene
 
 
+@pytest.mark.slow
 def test_the_caller_stops_waiting_when_the_link_back_opens_again():
     scene, answers = Scene(nodes=3), []
     caller, called = scene.process(0), scene.process(1)

@@ -129,6 +129,7 @@ def test_an_unchanged_approximate_index_is_not_replaced() -> None:
     assert target.dropped == []
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("is_refused", "surplus"), [(True, []), (False, [(0, b"v1")])])
 def test_an_index_stays_until_its_alias_has_moved(surplus: list[Any], capsys: Any, *, is_refused: bool) -> None:
     source = node_with("FT.CREATE v2 SCHEMA f GEO", "FT.ALIASADD live v2", "CONFIG SET search-default-dialect 1")

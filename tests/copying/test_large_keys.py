@@ -214,6 +214,7 @@ def test_a_key_is_named_if_the_node_is_lost_between_its_pieces(monkeypatch: pyte
     assert failure.endswith("a part of it may be in the cluster")
 
 
+@pytest.mark.slow
 def test_a_user_who_may_only_restore_still_gets_all_keys() -> None:
     target = Target(Scene(nodes=1))
     items = [Item(name.encode(), 0, target.fill(name)) for name in LINES]

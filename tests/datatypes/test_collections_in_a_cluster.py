@@ -108,6 +108,7 @@ def test_hints_for_a_node_that_was_away(nodes: int) -> None:
     assert scene.strays() == []
 
 
+@pytest.mark.slow
 def test_writes_of_a_node_that_dies_before_it_can_send_them() -> None:
     scene = Scene(directives={"anti-entropy-interval": "0", "write-quorum": "one", "read-quorum": "all"})
     play(scene, 0, FIRST)

@@ -50,6 +50,8 @@ from tests.simulation.scene import Scene
 from tests.support.leaders import Peer, exchange
 from tests.support.simulated_node import SimulatedNode
 
+pytestmark = pytest.mark.sources
+
 TOYS = formats.Feature(formats.NEWEST, "a toy", "")
 
 

@@ -242,6 +242,7 @@ def test_a_client_that_stops_sending_with_its_command_gets_one_reply(command: st
     assert taken + other.ask("LRANGE q 0 -1", "LRANGE p 0 -1", "LRANGE {q}p 0 -1").count(b"x") == has_element
 
 
+@pytest.mark.slow
 def test_a_wait_goes_to_the_next_leader_if_the_link_breaks_before_it_is_sent() -> None:
     """It was sent to the dead node, and repeated only 12 s later.
 
@@ -398,6 +399,7 @@ def test_a_wait_that_is_held_by_a_reservation_keeps_its_place_when_another_node_
     assert [older.replies(1), younger.replies(1)] == [bulks("q", "0"), bulks("q", "1")]
 
 
+@pytest.mark.slow
 def test_a_wait_for_several_leaders_leaves_no_wait_or_reservation_at_the_others() -> None:
     world = World(3)
     (client,) = blocked(world, "BLPOP p q 0")
@@ -408,6 +410,7 @@ def test_a_wait_for_several_leaders_leaves_no_wait_or_reservation_at_the_others(
     assert not any(len(node.executor.waits) or node.executor.reservations.reserved for node in world.nodes)
 
 
+@pytest.mark.slow
 def test_a_wait_for_several_leaders_releases_a_reservation_whose_reply_was_lost() -> None:
     """Otherwise the repeated wait is held by its own reservation, like all other commands, until that times out."""
     world = World(3)

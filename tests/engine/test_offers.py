@@ -130,7 +130,7 @@ def test_no_command_changes_the_offered_end(push: str) -> None:
     assert elements(workers) == [0, 1 if push.startswith("RPUSH") else 2]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("other", ["BRPOP %s 0", "BLPOP {0}x %s 0", "BLMPOP 0 2 {0}x %s RIGHT COUNT 2"])
 def test_no_offer_overtakes_an_older_client_that_cannot_share(other: str) -> None:
     queues = Queues()
@@ -192,6 +192,7 @@ def test_a_list_has_a_limited_number_of_offers() -> None:
     assert elements(workers) == list(range(count))
 
 
+@pytest.mark.slow
 def test_an_idle_client_keeps_the_priority_of_its_keys() -> None:
     queues = Queues()
     client = queues.idle_worker(2)

@@ -44,7 +44,7 @@ def replies_of(client: Connection) -> dict[str, object]:
     return {line: client(*line.split()) for line in EXPECTED}
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("is_cold", [False, True])
 def test_a_replica_does_not_fetch_the_large_key(is_cold) -> None:
     world, _ = filled()
@@ -105,6 +105,7 @@ def test_a_key_that_is_written_all_the_time_is_not_fetched() -> None:
     assert world.sent_bytes - before < 3 * FEW_BYTES
 
 
+@pytest.mark.slow
 def test_no_reply_shows_a_later_write_that_has_no_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
     world, _ = filled()
     leader = world.leader_of(b"large")
@@ -142,6 +143,7 @@ def test_keys_of_one_hash_tag_show_the_same_moment() -> None:
         assert client.receive() == COUNT
 
 
+@pytest.mark.slow
 def test_a_read_waits_for_a_reservation() -> None:
     world, client = filled()
     lead = client.process.node.context.operations.lead
@@ -165,6 +167,7 @@ def test_a_later_copy_has_no_gap(intervals, expected) -> None:
     assert is_later(own, leaders.identity()) == expected
 
 
+@pytest.mark.slow
 def test_own_copies_that_exceed_the_budget_together_have_the_limits_of_a_leader(monkeypatch) -> None:
     _, client = filled()
     monkeypatch.setattr(limits, "BUDGET_BYTES_MIN", 0)

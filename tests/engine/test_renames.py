@@ -67,6 +67,7 @@ def test_functions_use_the_new_names() -> None:
         play(world, f"{index} FCALL f 1 a up | FCALL f 1 a incr -> {index + 1} {NOT_IN_SCRIPT}")
 
 
+@pytest.mark.slow
 def test_nodes_of_one_process_keep_their_own_names() -> None:
     renaming, usual = World(1, rename_command='INCR ""'), World(1)
     script = "EVAL \"return redis.call('incr', KEYS[1])\" 1 a"

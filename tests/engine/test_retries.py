@@ -407,6 +407,7 @@ class Available(BallotScene):
         return Scene.replicas(self, key, "")
 
 
+@pytest.mark.slow
 def test_a_read_is_repeated_unless_its_pipeline_writes_the_key_behind_it() -> None:
     scene = Available()
     scene.ask(0, "HSET {t}a f 1", "HSET {t}b f 1")
@@ -422,7 +423,7 @@ POPS = {
 }
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("pop", POPS)
 def test_a_blocked_pop_whose_offer_is_lost_gets_its_elements(pop: str) -> None:
     scene, (push, reply, count) = Available(), POPS[pop]

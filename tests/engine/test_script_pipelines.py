@@ -48,7 +48,7 @@ def hops_for(world: World, client: Connection, commands: list[list[bytes]]) -> t
     return decoded(client.ask(*commands)), round((world.now - began) / HOP_S)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("database", DATABASES.values(), ids=DATABASES)
 @pytest.mark.parametrize("is_at_leader", [True, False], ids=["at the leader", "forwarded"])
 def test_pipelined_scripts_need_no_more_rounds_than_other_commands(database: int, *, is_at_leader: bool) -> None:
@@ -98,6 +98,7 @@ def test_scripts_take_effect_in_the_order_of_their_pipeline(
     assert client("LRANGE", "{l}", 0, -1) == pushed
 
 
+@pytest.mark.slow
 def test_a_long_script_does_not_reserve_the_keys_of_those_behind_it() -> None:
     world = with_slow_scripts(3)
     world.thread_s = 1.0
@@ -146,7 +147,7 @@ def test_evalsha_finds_the_text_of_the_command_before_it(first: str, *, is_one_p
     assert [reply.split()[0] for reply in split_replies(client.ask(*wrong))] == [b"-ERR", b"-NOSCRIPT"]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("database", DATABASES.values(), ids=DATABASES)
 @pytest.mark.parametrize("is_at_leader", [True, False], ids=["at the leader", "forwarded"])
 def test_an_unknown_script_fails_alone_in_its_transaction(database: int, *, is_at_leader: bool) -> None:

@@ -48,6 +48,7 @@ def under_way(client: Connection) -> int:
     return sum(slot[0] is None for slot in client.process.node.context.clients[client.client_id].pending)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("greeting", ["PING", "SELECT 1", "HELLO 3", "AUTH app any"])
 def test_sixteen_transactions_take_the_rounds_of_one_and_get_one_packet(greeting: str) -> None:
     world = cluster()
@@ -249,6 +250,7 @@ def test_a_full_database_refuses_only_the_transactions_that_add() -> None:
     assert b"OOM" in replies
 
 
+@pytest.mark.slow
 def test_wait_is_about_the_transaction_that_was_sent_last() -> None:
     world = cluster()
     client, far, near = world.connect(0), key_led_by(world, 1), key_led_by(world, 0)

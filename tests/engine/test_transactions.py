@@ -254,6 +254,7 @@ def test_the_place_is_free_at_once_after_the_process_of_its_holder_has_ended() -
     assert holding.is_free()
 
 
+@pytest.mark.slow
 def test_the_place_is_free_again_after_its_holder_has_fallen_silent() -> None:
     holding = Holding()
     other = holding.world.connect((holding.index + 2) % 3)

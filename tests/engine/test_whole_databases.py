@@ -53,7 +53,7 @@ def on_disk():
     return world
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("declared", [[], ["other"]])
 @pytest.mark.parametrize("script", [DELETE_LISTED, DELETE_SCANNED], ids=["keys", "scan"])
 @pytest.mark.parametrize("state", ["usual", "slow", "large", "on disk"])

@@ -375,7 +375,7 @@ def test_a_repair_that_ends_does_not_fail_the_commands_that_wait_for_the_same_co
     assert results == [True] * 20
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("index", range(3))
 def test_a_blocking_command_does_not_overtake_its_pipeline_while_the_leader_returns(index):
     scene = Scene(nodes=3, delay_s=(0.001, 0.001))

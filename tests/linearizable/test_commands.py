@@ -113,6 +113,7 @@ def test_a_pipeline_keeps_its_order_behind_a_long_script(place):
     assert decoded(replies) == [11, 12, b"300"]
 
 
+@pytest.mark.slow
 def test_a_pipeline_keeps_its_order_behind_the_long_script_of_another_client():
     world, (leader, second, third) = cluster()
     slow_down_scripts(world)
@@ -126,6 +127,7 @@ def test_a_pipeline_keeps_its_order_behind_the_long_script_of_another_client():
     assert (running.receive(), decoded(writer.replies(2))) == (1, [b"OK", b"OK"])
 
 
+@pytest.mark.slow
 def test_a_long_script_can_list_keys_and_be_killed():
     world, (leader, second, _) = cluster()
     slow_down_scripts(world)
@@ -187,7 +189,7 @@ def test_a_key_expires_with_one_event_whoever_finds_it(line):
     assert heard() == [(b"set", b"k"), (b"expire", b"k"), (b"expired", b"k")]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["SET k w", "EVAL return(redis.call('get','unused')) 1 old"])
 def test_a_write_that_is_not_decided_has_no_event(line):
     # The write fails before the silence of the peers closes the subscriber.
@@ -216,6 +218,7 @@ def test_tracking_clients_hear_of_writes_and_expiry():
             assert [b"invalidate", [b"k"]] in map(list, messages(world, client)), (index, line)
 
 
+@pytest.mark.slow
 def test_monitor_shows_a_script_once_although_it_starts_again():
     world, (leader, *_) = cluster()
     monitor, client = world.connect(leader), connect(world, 2, leader)
@@ -256,6 +259,7 @@ def test_a_refused_choice_of_quorums_says_that_they_do_not_apply():
     assert client.ask("RESPKV QUORUM PR 2") == b"-ERR primary-read-quorum 2 is more than read-quorum 1\r\n"
 
 
+@pytest.mark.slow
 def test_increments_leave_one_entry_whoever_has_led():
     world, (leader, second, _) = cluster()
     client = connect(world, 2, second)
@@ -325,6 +329,7 @@ def test_only_a_write_that_is_too_long_by_itself_is_refused(place):
 # --- Changing the consistency.
 
 
+@pytest.mark.slow
 def test_connected_blocked_and_watching_clients_follow_a_change():
     world = World(3)
     admin, blocked, watching, queued = (connect(world, 2, index % 3) for index in range(4))
@@ -344,6 +349,7 @@ def test_connected_blocked_and_watching_clients_follow_a_change():
         world.run(0.5)
 
 
+@pytest.mark.slow
 def test_several_databases_change_together_or_not_at_all():
     world = World(3)
     client = connect(world, 3)
@@ -358,6 +364,7 @@ def test_several_databases_change_together_or_not_at_all():
     assert [node.cluster.ring.linearizable for node in world.nodes] == [(2, 3)] * 3
 
 
+@pytest.mark.slow
 def test_a_change_switches_the_format_of_an_upgraded_cluster():
     scene = Scene(first_format=2)
     assert scene.ask(0, "CONFIG SET db2-consistency linearizable") == [b"OK"]

@@ -125,6 +125,7 @@ def test_the_next_leader_has_the_last_write_of_a_killed_one():
     assert db.ask(second, "SCARD s", "INCR n") == [1, 2]
 
 
+@pytest.mark.slow
 def test_a_blocked_pop_gets_an_element_or_a_confirmed_nil():
     db = Database()
     leader, second, third = db.replicas
@@ -173,6 +174,7 @@ def test_a_node_that_has_left_need_not_be_up_for_a_change_of_the_consistency():
     assert scene.ask(0, "CONFIG SET db2-consistency linearizable", "SELECT 2", "INCR n") == [b"OK", b"OK", 1]
 
 
+@pytest.mark.slow
 def test_nothing_crosses_the_border():
     db = Database()
     assert [code_of(reply) for reply in db.ask(0, "SET k v", "MOVE k 1", "COPY k k DB 0")] == [

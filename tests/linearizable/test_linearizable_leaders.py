@@ -54,6 +54,7 @@ def test_a_leader_that_returns_asks_about_its_keys_again() -> None:
     assert scene.call(a, "GET lock") == b"b"
 
 
+@pytest.mark.slow
 def test_a_write_survives_the_proposal_that_replaces_it() -> None:
     scene = BallotScene()
     a, b, c = scene.replicas
@@ -119,6 +120,7 @@ def test_a_leader_with_a_slower_clock_overwrites_the_last_one() -> None:
     assert [scene.call(b, "SET k new"), scene.call(b, "GET k")] == [OK, b"new"]
 
 
+@pytest.mark.slow
 def test_a_read_does_not_see_half_of_a_later_leaders_write() -> None:
     """A repair brings that half while the confirmation of the ballot is on its way."""
     scene = BallotScene()
@@ -223,6 +225,7 @@ def test_a_plain_get_sees_a_write_that_is_in_one_store_only() -> None:
     assert scene.call(b, "GET k") == b"v"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["SET k new", "MSET k new other new"])
 def test_a_blind_write_goes_through_the_leader(line: str) -> None:
     scene = BallotScene()
@@ -241,6 +244,7 @@ def test_a_single_replica_syncs_before_it_replies() -> None:
     assert scene.call(0, "INCR n") == 2
 
 
+@pytest.mark.slow
 def test_an_equal_forwarded_version_does_not_confirm_a_deposed_leader() -> None:
     """The sender has the write in its proposal only."""
     scene = BallotScene()

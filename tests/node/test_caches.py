@@ -224,7 +224,7 @@ def test_a_write_during_an_eviction_is_not_lost(delay_s):
     assert len({node.store.get(stored(prefix_for(1, is_distributed=True), b"k")) for node in world.nodes}) == 1
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes_count", [1, 3])
 def test_keys_can_be_deleted_in_every_way_while_all_disks_are_full(nodes_count):
     world = World(nodes_count, tombstone_grace="1")
@@ -247,6 +247,7 @@ def test_keys_can_be_deleted_in_every_way_while_all_disks_are_full(nodes_count):
     assert (spread("FLUSHDB"), spread("DBSIZE"), cache("FLUSHALL"), cache("DBSIZE")) == (b"OK", 0, b"OK", 0)
 
 
+@pytest.mark.slow
 def test_nothing_runs_once_no_database_has_a_limit():
     world = World(3)
     client = connect(world, 1)
@@ -257,6 +258,7 @@ def test_nothing_runs_once_no_database_has_a_limit():
     assert all(node.caches.next_due() == float("inf") and node.executor.keyspace.room is None for node in world.nodes)
 
 
+@pytest.mark.slow
 def test_a_full_replica_stores_the_deletions_that_travel_with_other_writes():
     world = World(3)
     leader = leader_of(world, 1)

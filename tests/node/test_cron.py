@@ -70,6 +70,7 @@ def test_background_work_of_any_node_slows_down_while_clients_of_another_wait() 
     assert rate_after(3, works=False) == floor
 
 
+@pytest.mark.slow
 def test_background_work_notices_clients_after_the_figures_were_reset() -> None:
     world = World(3)
     client, foreground = world.connect(), world.processes[0].node.background.foreground

@@ -135,6 +135,7 @@ def test_databases_move_with_the_ring_and_survive_restarts():
         assert scene.ask(4, f"SELECT {database}", "DBSIZE", "LPOP k7") == [b"OK", 10, b"%d" % database]
 
 
+@pytest.mark.slow
 def test_wait_counts_the_copies_of_the_last_write_also_after_another_select():
     world = World(3, db1_write_quorum="1", db2_write_quorum="all")
     client = connect(world, 1, (world.leader_of(prefix_for(1, is_distributed=True)) + 1) % 3)

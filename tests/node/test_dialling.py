@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import dataclasses
 
+import pytest
+
 from respkv.node.membership.addresses import GUEST_S
 from tests.support.harness import World
 
 
+@pytest.mark.slow
 def test_the_addresses_of_the_last_process_are_dialled_until_gossip_brings_those_of_all_members() -> None:
     # Three nodes restarted together whose `cluster-nodes` was out of date. Each link was closed as soon as it made a
     # majority.

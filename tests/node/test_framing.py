@@ -85,6 +85,7 @@ def test_a_node_that_is_back_keeps_its_answers_until_it_has_a_link(now, is_kept)
     assert sender.sends(now + 0.1)[0] == [message] * is_kept
 
 
+@pytest.mark.slow
 def test_peers_with_the_same_long_message_share_one_copy() -> None:
     sender, body, out = Sender(), bytes(8 << 20), Departures()
     sequences = {NodeId(letter * 40): 2 if letter == "b" else 1 for letter in "abcde"}
@@ -101,6 +102,7 @@ def test_peers_with_the_same_long_message_share_one_copy() -> None:
     assert all(frame == HEADER + frames.pack_message(frames.WRITE, sequences[peer], body) for peer, frame in out.frames)
 
 
+@pytest.mark.slow
 def test_a_long_body_stays_in_the_frame_of_its_header() -> None:
     sender = Sender()
     for size in (0, MESSAGE_BYTES_MAX, 0, 1 << 20, 3):

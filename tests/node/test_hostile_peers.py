@@ -376,7 +376,7 @@ def test_malformed_ring_is_not_adopted() -> None:
     assert world.processes[0].node.cluster.ring == ring
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("wrong", [b"", DELTA], ids=["absent", "with elements"])
 def test_a_comparison_of_collections_needs_an_identity(wrong: bytes) -> None:
     world = World(3)

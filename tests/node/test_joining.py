@@ -34,6 +34,7 @@ ME = address_at(port=7001)
 FORMER = address_at(port=7002)
 
 
+@pytest.mark.slow
 def test_only_an_empty_node_without_others_meets_a_cluster() -> None:
     world = World()
     client = world.connect()
@@ -112,6 +113,7 @@ def start_after_leaving(addresses: bytes) -> tuple[Startup, Node]:
     return startup, node
 
 
+@pytest.mark.slow
 def test_a_node_that_was_told_of_another_cluster_keeps_nothing_of_its_own() -> None:
     _, node = start_after_leaving(b"127.0.0.1,7009,17009")
     assert [seed.port for seed in node.addresses.to_dial()] == [7009]

@@ -135,7 +135,7 @@ def test_a_get_does_not_overtake_one_that_the_leader_holds() -> None:
     assert lab.end(reader) == [b"1", b"1"]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("is_split", [False, True])
 def test_a_set_does_not_overtake_one_that_waits_for_the_disk(*, is_split: bool) -> None:
     lab = Lab(read_s=PAUSE_S, maxmemory="100mb")

@@ -209,6 +209,7 @@ def test_only_a_node_that_is_named_for_some_database_shows_replicas():
         assert shown == ("2" if STANDALONE + index in named else "0")
 
 
+@pytest.mark.slow
 def test_each_port_gets_its_own_messages():
     """Lettuce subscribes to `*` on Sentinels."""
     world = world_of(3)

@@ -216,6 +216,7 @@ def test_all_nodes_show_which_process_exceeds_its_memory() -> None:
         assert sorted(node["memory_exceeded"] for node in nodes) == expected
 
 
+@pytest.mark.slow
 def test_a_long_write_that_is_not_confirmed_causes_few_freezes() -> None:
     """Each freeze repeated it in the log, and that was enough for the next freeze."""
     world = World(3, maxmemory="1mb", memtable_size="1mb")
@@ -319,6 +320,7 @@ def test_the_log_is_shorter_on_a_small_disk(room_mb: int, freezes: int) -> None:
     assert process.freezes_total - before == freezes
 
 
+@pytest.mark.slow
 def test_a_long_pipeline_that_has_waited_does_not_fill_memory_in_one_turn() -> None:
     world = World(1, maxmemory="1mb", memtable_size="1mb")
     process, writer, admin = world.processes[0], world.connect(), world.connect()

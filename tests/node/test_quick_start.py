@@ -76,6 +76,7 @@ def test_few_rows_are_read_before_the_node_serves():
     assert not restored.lacks_newest_row
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("maxmemory", "is_read"), [(0, True), (1 << 20, True), (100_000, False)])
 def test_a_database_that_is_together_is_read_first_if_the_data_fits_into_memory(maxmemory, is_read):
     residency = start(KEYS + TOGETHER, maxmemory=maxmemory)[0].store.residency

@@ -39,6 +39,7 @@ def moved(world: World, key: str) -> bytes:
     return b"-MOVED %d 127.0.0.1:%d\r\n" % (key_slot(key.encode()), 7001 + world.leader_of(key.encode()))
 
 
+@pytest.mark.slow
 def test_keys_without_a_copy_are_redirected_to_their_leader() -> None:
     world = World(5, cluster_redirect="yes")
     client, key = world.connect(), key_at(world, 0, is_held=False)
@@ -98,6 +99,7 @@ def test_nobody_is_sent_to_a_dead_node_or_to_a_fallback() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_redirects_end_while_the_data_moves_to_another_node() -> None:
     """Frames to the new node are slow, so the old one has each ring first."""
     world = World(1, cluster_redirect="yes")

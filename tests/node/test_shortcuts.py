@@ -47,7 +47,7 @@ def listen(world: World) -> Connection:
 # --- no cliffs
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("directives", "of_another_client", "of_this_client"),
     [
@@ -237,7 +237,7 @@ def test_a_blind_write_before_the_expiry_has_no_event_even_if_its_clock_is_ahead
     assert events_of(listener) == []
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("nodes", "read", "directives"),
     [
@@ -277,7 +277,7 @@ def downgrade(world: World, index: int, monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(world.processes[index].node.upgrades, "is_read_by", lambda node, feature: False)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("doubt", [suspect, downgrade])
 @pytest.mark.parametrize("write", ["SET k 2", "SETEX k 100 2", "MSET k 2"])
 def test_a_write_goes_to_a_leader_that_might_misjudge_the_expiry(

@@ -114,6 +114,7 @@ def test_a_slow_start_with_a_clock_that_is_ahead_expires_nothing() -> None:
     assert scene.node(0).statistics.expired_keys == 0
 
 
+@pytest.mark.slow
 def test_a_node_that_has_never_met_enough_others_delays_commands_long_after_its_start() -> None:
     """The check of reply times allowed for this delay only in the first five seconds of a process."""
     scene = Scene(nodes=3, directives={"sloppy-quorum": "no"})

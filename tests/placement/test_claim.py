@@ -37,6 +37,7 @@ def test_first_sets_are_even(zones: tuple[int, ...]) -> None:
         assert max(owned.values()) - min(owned.values()) <= 2 or len(set(zones)) > 1
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(st.data())
 def test_changes_keep_the_rules_and_move_little(data: st.DataObject) -> None:

@@ -24,7 +24,7 @@ def planned(ring):
             return end.value
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("zones", [1, 2, 3])
 def test_databases_stay_even_while_nodes_join_and_leave(zones):
     for seed in range(25):

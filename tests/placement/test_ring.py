@@ -68,6 +68,7 @@ def test_invalid_founding_members_are_refused() -> None:
         first_ring([Member(node_id_at("127.0.0.1", number)) for number in range(17)], ring_size=16)
 
 
+@pytest.mark.slow
 def test_a_preference_list_has_the_replicas_and_then_the_owners_of_the_next_partitions() -> None:
     ring = first_ring(MEMBERS, ring_size=256)
     for partition in range(256):
@@ -122,6 +123,7 @@ def test_nodes_that_were_told_to_leave_stay_if_all_others_are_lost() -> None:
     assert decode_ring(recovered.encoded) == recovered
 
 
+@pytest.mark.slow
 @given(st.integers(1, 12), st.sampled_from([16, 64, 1024]), st.integers(1, 2**32 - 1), st.data())
 def test_a_ring_survives_encoding_but_not_truncation(
     count: int, ring_size: int, epoch: int, data: st.DataObject

@@ -29,6 +29,7 @@ def messages_in(data: bytes) -> list[list[str]]:
     return [[word.decode() for word in reply.split(b"\r\n")[2::2]] for reply in split_replies(data)]
 
 
+@pytest.mark.slow
 def test_subscribers_of_all_nodes_get_each_message_once_and_in_order() -> None:
     world = Eavesdropping(4)
     here, other, both, publisher = (world.connect(index) for index in (0, 1, 1, 2))

@@ -58,6 +58,7 @@ def test_a_limiter_with_expire_nx_survives_a_cut_between_its_two_commands() -> N
     scene.wait_until(lambda: not holds_keys(scene))
 
 
+@pytest.mark.slow
 def test_the_end_of_a_key_does_not_remove_the_expiry_of_its_next_life() -> None:
     scene = Scene(regions="eu us")
     scene.ask(0, "INCR n", "PEXPIRE n 200", "SADD s old", "PEXPIRE s 200")
@@ -159,6 +160,7 @@ def test_the_first_region_evicts_for_all_and_spares_what_the_others_use(limit: s
     assert scene.ask(1, f"EXISTS {' '.join(hot)}") == [5]
 
 
+@pytest.mark.slow
 def test_a_region_with_less_memory_makes_the_first_one_evict() -> None:
     scene = Scene(regions="eu us")
     assert scene.ask(1, "CONFIG SET maxmemory 50000 maxmemory-policy allkeys-random") == [b"OK"]

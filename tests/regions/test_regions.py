@@ -171,6 +171,7 @@ def test_a_large_collection_is_offered_again_if_the_answer_is_lost(monkeypatch):
     scene.wait_until(lambda: not scene.world.unrest(), within_s=15.0)
 
 
+@pytest.mark.slow
 def test_regions_get_in_step_after_the_clocks_were_set_back():
     """Nodes asked the other region all the time whether the writes up to the former time had arrived."""
     scene = Scene(regions="eu us", directives={"max-clock-skew": "7200000"})

@@ -11,6 +11,8 @@ import pytest
 from tests.scripting.commands import Answers, evaluate, new_interpreter
 from tests.support.stock import StockConnection, stock_server
 
+pytestmark = pytest.mark.sources
+
 AGAIN = b"""
     local json = cjson.new()
     json.decode_invalid_numbers(ARGV[2])

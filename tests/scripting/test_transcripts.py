@@ -15,6 +15,8 @@ from tests.scripting.commands import KEYS, Answers, evaluate, new_interpreter
 from tests.scripting.transcripts import entries, shown
 from tests.support.stock import StockConnection, stock_server
 
+pytestmark = pytest.mark.sources
+
 NAMES = ["language", "redis", "json", "binary"]
 
 

@@ -174,6 +174,7 @@ def test_places_count_as_memory_and_are_scanned_in_slices(monkeypatch):
     assert len(list(searchable.indexes[0].find(search, partitions=searchable.shares[0], now_ms=0, count=1))) >= 50
 
 
+@pytest.mark.slow
 def test_any_text_is_parsed_to_a_place_on_earth_or_refused():
     rng, accepted = random.Random(0), 0
     pieces = [b"1", b"8", b"0", b"9", b".", b"-", b"+", b"e", b" ", b",", b"nan", b"inf", b"_", b"\0", b"\xff"]

@@ -30,6 +30,7 @@ def test_a_write_that_comes_later_than_a_reaped_deletion_is_answered(world: Worl
     assert world.connect(1).ask("GET k") == b"$1\r\nv\r\n"
 
 
+@pytest.mark.slow
 def test_a_node_that_is_told_nothing_new_in_a_comparison_answers(world: World) -> None:
     world.run(3.0)
     asking, asked = world.nodes[:2]

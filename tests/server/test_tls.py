@@ -71,6 +71,7 @@ def test_protocols_bind_clients_and_both_ends_of_links(authority: Authority, all
     assert connect(client=strict.links, server=usual.nodes).version() == allowed
 
 
+@pytest.mark.slow
 def test_ciphers_bind_clients_and_both_ends_of_links(authority: Authority) -> None:
     strict, usual = contexts(authority, ciphers=AES_128), contexts(authority, protocols="TLSv1.2")
     for client, server in ((usual.links, strict.clients), (usual.links, strict.nodes), (strict.links, usual.nodes)):
@@ -137,6 +138,7 @@ for context in Certificates(settings).contexts[:3]:
     assert shown.split() == ["TLS_AES_256_GCM_SHA384"] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prefix", ["", "client_"])
 def test_an_expired_certificate_replaces_no_other(authority: Authority, prefix: str) -> None:
     def settings_with(name: str) -> Settings:

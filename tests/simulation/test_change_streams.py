@@ -65,6 +65,7 @@ def test_a_replica_that_catches_up_names_the_key_again() -> None:
     assert set(scene.news()) == {f"{key} changed"}
 
 
+@pytest.mark.slow
 def test_a_change_during_a_report_is_named_again() -> None:
     scene = Apart()
     key = scene.keys[0]
@@ -86,6 +87,7 @@ def test_names_wait_for_the_end_of_an_outage() -> None:
     assert scene.news_after_outage() == {f"{scene.keys[0]} changed"}
 
 
+@pytest.mark.slow
 def test_names_survive_a_freeze_and_a_crash_during_an_outage() -> None:
     scene = Apart()
     noted, logged = scene.keys[:2]
@@ -99,6 +101,7 @@ def test_names_survive_a_freeze_and_a_crash_during_an_outage() -> None:
     assert scene.news_after_outage(crashes=True) == {f"{noted} changed", f"{logged} changed"}
 
 
+@pytest.mark.slow
 def test_a_note_has_the_names_of_its_own_turn() -> None:
     scene = Apart()
     sender = scene.node(scene.owner).change_streams
@@ -110,6 +113,7 @@ def test_a_note_has_the_names_of_its_own_turn() -> None:
     assert scene.news_after_outage(crashes=True) == {f"{scene.keys[0]} changed"}
 
 
+@pytest.mark.slow
 def test_a_full_backlog_becomes_a_rescan() -> None:
     scene = Apart(maxmemory="16000")
     scene.process(scene.home).kill()

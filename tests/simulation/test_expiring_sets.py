@@ -21,6 +21,7 @@ def play_across_a_cut(scene: Scene, first: str, second: str) -> list[object]:
     return replies
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("hash_at", [0, 1])
 def test_a_set_that_hides_a_hash_keeps_its_deadline(hash_at: int) -> None:
     scene = Scene(regions="eu us")
@@ -30,6 +31,7 @@ def test_a_set_that_hides_a_hash_keeps_its_deadline(hash_at: int) -> None:
     assert [scene.ask(index, "SPEXPIRETIME k MEMBERS 1 name") for index in (0, 1)] == [[[EARLY_MS]]] * 2
 
 
+@pytest.mark.slow
 def test_adding_a_member_again_does_not_undo_its_extension() -> None:
     scene = Scene(regions="eu us")
     scene.ask(0, f"SADDEX k PXAT {EARLY_MS} MEMBERS 1 m")

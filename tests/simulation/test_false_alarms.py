@@ -44,6 +44,7 @@ def test_commands_that_wait_for_a_slow_disk_or_for_votes_may_take_longer(line: s
     assert "GET r" in violation
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("took_s", "violations_count"), [(0.01, 1), (0.5, 0)])
 def test_only_a_slow_write_may_lose_to_an_earlier_one_by_clock_skew(took_s: float, violations_count: int) -> None:
     world = Scene(directives={"sloppy-quorum": "no"}).world
@@ -58,6 +59,7 @@ def test_only_a_slow_write_may_lose_to_an_earlier_one_by_clock_skew(took_s: floa
     assert len([each for each in promises.check_registers(world) if "GET r" in each]) == violations_count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overwrites", [(), ((2, 2.01, "SET r new", b"OK"),)], ids=["only sibling", "older sibling"])
 def test_a_sibling_that_a_deletion_cannot_have_read_may_stay(overwrites) -> None:
     scene = Scene()
@@ -91,6 +93,7 @@ def test_a_removed_element_may_return_if_the_copy_with_the_removal_expired_durin
         assert len([each for each in check_elements(world) if "is back" in each]) == violations_count
 
 
+@pytest.mark.slow
 def test_scan_may_return_a_key_that_has_expired_only_by_the_fastest_clock() -> None:
     scene = Scene(nodes=3)
     assert scene.ask(0, "SET k v EX 60") == [b"OK"]
@@ -135,6 +138,7 @@ def test_a_cluster_is_not_at_rest_while_a_node_refuses_writes_because_of_its_clo
     assert scene.world.unrest() == "n0 holds n0 for unfit"
 
 
+@pytest.mark.slow
 def test_a_cluster_is_not_at_rest_while_partitions_are_about_to_move() -> None:
     scene = Scene(nodes=4)
     assert scene.ask(0, f"RESPKV LEAVE {scene.process(3).me}") == [b"OK"]

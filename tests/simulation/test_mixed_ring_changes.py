@@ -17,6 +17,7 @@ def test_a_join_a_leave_and_a_replacement_are_each_drawn_with_every_feature():
         assert set().union(*(each.features for each in some)) == set(Feature)
 
 
+@pytest.mark.slow
 def test_the_ring_changes_only_in_seeds_that_have_drawn_that():
     for scenario in map(draw_mixed, range(100)):
         assert scenario.moves == (Feature.MEMBERS in scenario.features)

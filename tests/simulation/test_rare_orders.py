@@ -35,6 +35,7 @@ def test_a_command_does_not_use_answers_that_are_older_than_itself() -> None:
     assert later.replies == [b"v"]
 
 
+@pytest.mark.slow
 def test_an_equal_forwarded_version_saves_the_version_check() -> None:
     scene = Scene(directives={**STRICT, "request-timeout": "5000"})
     key, statistics = scene.key_of(primary=0), scene.node(0).coordinator.statistics
@@ -88,6 +89,7 @@ def test_a_leader_that_no_replica_hears_changes_nothing() -> None:
     assert scene.ask(1, f"LLEN {key}") == [3]
 
 
+@pytest.mark.slow
 def test_a_reply_tells_of_no_element_that_lacks_its_quorum() -> None:
     scene = Scene(directives={**READ_ONE, "max-hint-window": "0"})
     key = scene.key_of(primary=0)
@@ -112,6 +114,7 @@ def test_fallbacks_do_not_show_their_part_of_a_collection_as_the_whole() -> None
     assert all(str(scene.ask(process.index, "SCARD k")[0]).startswith("NOQUORUM") for process, _ in scene.world.nodes())
 
 
+@pytest.mark.slow
 def test_a_replica_that_hears_late_of_persist_still_has_the_elements() -> None:
     scene = Scene(directives={**STRICT, "request-timeout": "5000"})
     key = scene.key_of(primary=0)
@@ -259,6 +262,7 @@ def test_a_replica_that_is_cut_off_while_it_leaves_returns_no_old_value() -> Non
     assert scene.ask(0, f"SET {key} new") != [b"OK"] or scene.ask(3, f"GET {key}") != [b"old"]
 
 
+@pytest.mark.slow
 def test_a_later_write_wins_although_its_coordinator_has_not_heard_of_a_fast_clock() -> None:
     scene = Scene(directives=STRICT, delay_s=(0.001, 0.001))
     scene.world.network.slowness.update({(1, 0): 30.0, (2, 0): 30.0})

@@ -11,6 +11,7 @@ STRICT = {"sloppy-quorum": "no"}
 ROUND_THE_CLOCK = {"request-timeout": "1000", "speculative-retry": "0"}
 
 
+@pytest.mark.slow
 def test_commands_of_one_packet_take_effect_in_order_whatever_clocks_say() -> None:
     # The clock of the replica was ahead, so its version won over the first SET. The coordinator then sent that one
     # again, with a timestamp above that of the second SET.
@@ -40,6 +41,7 @@ def test_read_repair_leaves_no_copy_on_a_fallback() -> None:
     assert scene.strays() == []
 
 
+@pytest.mark.slow
 def test_a_write_in_flight_survives_a_freeze() -> None:
     # A restarted node sends the end of its log to the other replicas. The freeze had dropped that part of the log.
     scene = Scene(nodes=3, directives={"write-quorum": "one", "read-quorum": "one", **ROUND_THE_CLOCK})
@@ -72,6 +74,7 @@ def test_del_of_several_keys_reports_a_partial_deletion() -> None:
     assert scene.ask(0, f"GET {mine}") == [None]
 
 
+@pytest.mark.slow
 def test_a_command_that_waits_for_others_on_its_key_times_out_in_time() -> None:
     # Each command waited until all commands before it had timed out.
     scene = Scene(nodes=3, directives={"read-quorum": "all", "write-quorum": "one", **ROUND_THE_CLOCK})
@@ -82,6 +85,7 @@ def test_a_command_that_waits_for_others_on_its_key_times_out_in_time() -> None:
     assert {str(reply[0]).split()[0] for reply in (reader.replies for reader in replies)} == {"TIMEOUT"}
 
 
+@pytest.mark.slow
 def test_a_new_node_copies_its_data_within_two_seconds() -> None:
     # It sent requests to nodes that had no link to it yet, and waited five seconds for their answers.
     scene = Scene(nodes=3)

@@ -98,6 +98,7 @@ def test_a_record_of_an_unknown_form_is_refused(held: bytes) -> None:
         assert store.get(KEY) == held
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(STEPS, st.tuples(*[st.integers(0, 9)] * 3))
 def test_stores_with_the_same_records_are_equal(steps: list[tuple[str, int, int]], clocks: tuple[int, ...]) -> None:

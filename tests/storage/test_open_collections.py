@@ -82,6 +82,7 @@ def test_before_format_8_large_collections_stay_in_memory_packed_by_section() ->
         store.garbage.free_some()
 
 
+@pytest.mark.slow
 def test_a_large_collection_that_was_cleared_takes_no_memory() -> None:
     store, partition = Store(ring_size=16), Store(ring_size=16).partition(b"k")
     store.merge_pairs([b"k", collection(STAMP, *(b"%d" % number for number in range(10_000)))])
@@ -141,6 +142,7 @@ def test_a_large_collection_that_was_written_anew_is_freed_in_many_steps() -> No
     assert not store.garbage.is_empty()
 
 
+@pytest.mark.slow
 def test_a_flushed_collection_has_no_record_although_it_is_still_open() -> None:
     """A freeze wrote it to the tables, and packed a large one all at once."""
     store, names = Store(ring_size=16), [b"%d" % number for number in range(10_000)]

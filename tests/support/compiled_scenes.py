@@ -48,8 +48,11 @@ def _imports(path: Path) -> set[str]:
     )
 
 
+@cache
 def _has_scenes(path: Path) -> bool:
-    return bool(_imports(path) & CLUSTERS) and not _imports(path) & NEED_SOURCES
+    if not _imports(path) & CLUSTERS or _imports(path) & NEED_SOURCES:
+        return False
+    return "\npytestmark = pytest.mark.sources\n" not in path.read_text()
 
 
 def _is_replaceable(module: str, name: str) -> bool:

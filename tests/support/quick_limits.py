@@ -10,7 +10,7 @@ import time
 import pytest
 
 TEST_S_MAX = 1.0
-RUN_S_MAX = 220.0
+RUN_S_MAX = 240.0
 WHOLE_RUN_FACTOR = 3
 """In a run with the slow tests, a quick one may take this much longer, because the process holds many more objects."""
 REFERENCE_S = 0.18

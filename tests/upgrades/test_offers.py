@@ -29,6 +29,7 @@ def test_the_list_is_sorted():
     assert LIST.read_text().splitlines() == sorted(listed())
 
 
+@pytest.mark.slow
 def test_no_line_was_ever_removed():
     if not has_commit(FORMAT_2):
         pytest.skip("there is no git history to compare the list with")

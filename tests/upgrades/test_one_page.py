@@ -42,6 +42,7 @@ def test_what_counts_as_a_mention(text: str, *, is_found: bool) -> None:
     assert bool(EARLIER.search(text)) == is_found
 
 
+@pytest.mark.slow
 def test_no_other_page_for_users_names_an_earlier_release_or_a_format() -> None:
     pages = sorted({README, *ROOT.glob("docs/*.md"), *ROOT.glob("docs/reference/*.md")} - {UPGRADING, REFERENCE})
     found = [(str(page), words) for page in pages for words in EARLIER.findall(STATUS_LINE.sub("", page.read_text()))]

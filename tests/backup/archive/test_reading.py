@@ -146,7 +146,7 @@ def test_times_are_read_in_the_forms_of_iso_8601_and_as_they_are_shown(text):
     assert parse_time(text) == parse_time(show_time(1772373900250)) == 1772373900250
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", [1, 3])
 def test_latest_names_the_missing_piece_because_of_which_it_is_an_earlier_time(three, tmp_path, capsys, lost):
     play(three, [100, 200, 300, 400])
@@ -191,6 +191,7 @@ def test_latest_is_refused_while_a_new_chain_has_later_writes_but_no_moment_yet(
     assert keys_at(tmp_path, None) == [100, 200, 300]
 
 
+@pytest.mark.slow
 def test_verify_fails_for_one_node_of_three(three, tmp_path, capsys):
     play(three, [100, 200])
     for each in three[1:]:
@@ -220,6 +221,7 @@ def test_verify_fails_for_an_archive_that_is_too_old_or_from_the_future(disk, tm
     assert "in the future" in said_by(capsys, tmp_path, "--verify")[1]
 
 
+@pytest.mark.slow
 def test_a_time_that_the_clock_has_shown_twice_needs_a_choice_and_later_times_do_not(disk, tmp_path, capsys):
     play([disk], [100, 200])
     disk.wall_ahead_ms = disk.clock_ahead_ms = 20_000

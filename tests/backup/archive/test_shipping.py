@@ -91,6 +91,7 @@ def age(paths, seconds):
         os.utime(path, (0, path.stat().st_mtime - seconds))
 
 
+@pytest.mark.slow
 def test_retention_keeps_the_base_of_its_first_second_and_deletes_chains_that_have_ended(three, tmp_path):
     own, running, ended = three
     for at in (20, 30, 40):

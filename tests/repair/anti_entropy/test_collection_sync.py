@@ -296,6 +296,7 @@ def test_a_second_sync_does_not_change_the_copy_that_the_first_one_compares() ->
     assert first.contents() == second.contents() == contents(collection.pack())
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("takes", [True, False])
 def test_a_copy_that_gives_way_in_a_sync_misleads_no_third_one(*, takes: bool) -> None:
     """Two copies have removed an element. One of them expires, and must not take the other's removal without it."""
@@ -312,7 +313,7 @@ def test_a_copy_that_gives_way_in_a_sync_misleads_no_third_one(*, takes: bool) -
     assert open_record(first.store.get_whole(KEY)).count() == 599
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("takes", [True, False])
 @pytest.mark.parametrize("late", ["the string", "an older string", "an older element"])
 def test_what_the_floor_has_removed_stays_removed_if_it_arrives_during_a_sync(late: str, *, takes: bool) -> None:

@@ -97,6 +97,7 @@ def test_what_one_command_has_written_reaches_the_replicas_although_it_fits_into
     assert lengths(scene, f"copy{{{key}}}") == [JOBS_COUNT] * 3
 
 
+@pytest.mark.slow_cases
 @pytest.mark.usefixtures("_short_frames")
 def test_a_pipeline_of_long_elements_is_written_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("respkv.leader.executor.RUN_BYTES_MAX", 5000)

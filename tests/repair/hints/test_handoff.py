@@ -435,6 +435,7 @@ def test_hints_move_if_their_owner_will_be_rebuilt_and_the_replicas_may_get_some
     assert set(holder.hints.rows) == {C}
 
 
+@pytest.mark.slow
 def test_a_collection_is_sent_while_a_command_changes_it() -> None:
     world = World(3, read_quorum="1", write_quorum="1")
     (leader,) = [index for index, node in enumerate(world.nodes) if node.executor.leader_of(b"k") == node.me]

@@ -64,6 +64,7 @@ def test_a_leader_waits_only_once_for_a_silent_node_that_may_hold_hints() -> Non
     assert scene.process(0).me in scene.node(1).coordinator.table.suspects
 
 
+@pytest.mark.slow
 def test_a_leader_waits_again_for_a_node_that_is_no_longer_suspected() -> None:
     scene, key = return_beside_a_silent_replica()
     assert scene.ask(1, f"INCR {key}") == [1]

@@ -64,6 +64,7 @@ def test_records_that_another_node_hands_over_end_a_wait() -> None:
     assert bytes(client.output) == b"*2\r\n$4\r\njobs\r\n$3\r\none\r\n"
 
 
+@pytest.mark.slow
 def test_a_record_that_fits_no_frame_is_kept_and_holds_up_no_other() -> None:
     world = World(2, replication_factor="1")
     keys = [key for key in (b"k%d" % number for number in range(400)) if world.leader_of(key) == 1]

@@ -175,6 +175,7 @@ def test_old_copies_follow_the_later_ring_of_the_last_original():
     assert {node.cluster.ring.linearizable for _, node in scene.world.nodes()} == {(2, 3)}
 
 
+@pytest.mark.slow
 def test_a_rebuilt_node_counts_as_soon_as_the_others_have_heard_of_it():
     scene = Scene(directives={"read-quorum": "all", "gossip-interval": "200"})
     scene.cut((1, 2))
@@ -187,6 +188,7 @@ def test_a_rebuilt_node_counts_as_soon_as_the_others_have_heard_of_it():
     assert scene.ask(0, "GET k") == [None]
 
 
+@pytest.mark.slow
 def test_an_old_copy_answers_no_read_alone_before_it_has_caught_up():
     """The original has acknowledged the write, so no other node keeps a hint for it."""
     scene = Scene(nodes=2, directives={"read-quorum": "one", "write-quorum": "all", "appendfsync": "always"})

@@ -44,6 +44,7 @@ def test_node_copies_its_partitions() -> None:
     assert any("complete: " in sentence for _, sentence in world.events)
 
 
+@pytest.mark.slow
 def test_its_answers_do_not_count_meanwhile() -> None:
     world = World(3, read_quorum="1")
     fill(world, 20)

@@ -45,6 +45,7 @@ def test_a_query_sees_each_acknowledged_write(nodes, database):
     )
 
 
+@pytest.mark.slow
 def test_documents_of_json_are_found_by_their_paths():
     play(
         World(3),
@@ -88,6 +89,7 @@ def test_expired_keys_and_fields_are_not_found():
     )
 
 
+@pytest.mark.slow
 def test_what_a_script_or_a_transaction_has_written_is_found():
     play(
         World(3),
@@ -123,7 +125,7 @@ def test_an_index_is_created_once_and_dropped_with_or_without_its_documents():
     assert [node.store.elements.index_bytes for node in world.nodes] == [0, 0, 0]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("flush", ["FLUSHALL", "FLUSHDB"])
 @pytest.mark.parametrize("database", [0, 2])
 def test_a_flush_drops_the_indexes_of_its_databases(flush, database):
@@ -139,6 +141,7 @@ def test_a_flush_drops_the_indexes_of_its_databases(flush, database):
     )
 
 
+@pytest.mark.slow
 def test_a_user_finds_no_key_that_its_patterns_forbid():
     play(
         World(3),
@@ -192,7 +195,7 @@ def test_a_node_that_indexes_fill_refuses_more_and_recovers():
     )
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("list_bytes", [0, 600_000], ids=["alone", "beside a large collection"])
 def test_a_dropped_index_is_not_kept_while_memory_is_full(list_bytes):
     world = World(1, maxmemory="1mb")

@@ -53,6 +53,7 @@ def test_skipped_documents_stay_out_until_they_are_written(database):
     check(0, 3)
 
 
+@pytest.mark.slow
 def test_the_options_wait_until_all_nodes_can_parse_them():
     scene = Scene(nodes=3, first_format=8)
     scene.pose_as_earlier_release(2)

@@ -61,6 +61,7 @@ def test_a_user_needs_the_rights_for_each_index_that_an_alias_touches():
     )
 
 
+@pytest.mark.slow
 def test_added_fields_cover_existing_documents_and_end_with_their_index():
     play(
         World(3),

@@ -212,6 +212,7 @@ def test_tables_can_be_opened_again_with_their_options_after_a_scan_that_did_not
         tables.get_many([(1, b"1")])
 
 
+@pytest.mark.slow
 def test_a_thread_can_read_while_the_loop_writes(tables: Tables) -> None:
     write_all(tables, [(1, b"%d" % number, b"old") for number in range(5_000)])
     tables.write_out()
