@@ -8,7 +8,7 @@ Rule 2: A file lock lets one process work at a time. The next one finds nothing 
 Rule 3: Nothing is downloaded unless the requirements have changed, so a checkout works offline.
 Rule 4: Every package is installed in the version that `LOCK` names, including those that only build respkv.
 The lock is complete, so nothing is resolved.
-Rule 5: uv installs, from the index that pip would use. If that fails, pip does, which takes ten times as long.
+Rule 5: uv installs, from the index that pip would use. If that fails, pip does, which is much slower.
 """
 
 from __future__ import annotations
@@ -173,7 +173,7 @@ def install_with_pip(steps: list[list[str]]) -> None:
 
 
 def install(kind: str, *, with_respkv: bool) -> None:
-    """Also compile bytecode. Otherwise all nodes of the first start would each do that."""
+    """Install the packages, and compile bytecode so that the nodes of the first start need not each do that."""
     steps = [["-r", str(PINS_BY_KIND[kind])]] + [["--no-build-isolation", "--editable", str(ROOT)]] * with_respkv
     with ThreadPoolExecutor() as pool:
         pool.submit(run, PYTHON, "-m", "compileall", "-q", ROOT / "respkv")
