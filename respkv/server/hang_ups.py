@@ -6,11 +6,9 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import math
 import socket
 import struct
-import termios
 
 from respkv.node.turns import ClientHungUp
 from respkv.server.tls import TlsSocket
@@ -29,7 +27,8 @@ def read_hang_up(client_id: int, connection: socket.socket, *, was_reset: bool) 
         return ClientHungUp(client_id, active_ago_s=0.0, closed_ago_s=0.0)
     info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
     state, replied_ms, received_ms, acknowledged_ms, round_trip_us = _TCP_INFO.unpack(info)
-    has_alert = _may_end_with_alert(connection)
+    # The `close_notify` of TLS is data, so its time hides that of the last command.
+    has_alert = isinstance(connection, TlsSocket) and connection.has_close_notify
     active_ago_s = math.inf if has_alert else received_ms / 1000
     if was_reset or connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == errno.ECONNRESET:
         # The kernel does not keep the time of a reset.
@@ -40,11 +39,3 @@ def read_hang_up(client_id: int, connection: socket.socket, *, was_reset: bool) 
     return ClientHungUp(
         client_id, active_ago_s=active_ago_s, closed_ago_s=acknowledged_ms / 1000, is_exact=not has_alert
     )
-
-
-def _may_end_with_alert(connection: socket.socket) -> bool:
-    """Return whether the last bytes may be the `close_notify` of TLS, whose time hides that of the last command."""
-    if not isinstance(connection, TlsSocket):
-        return False
-    (unread_bytes,) = struct.unpack("i", fcntl.ioctl(connection, termios.FIONREAD, bytes(4)))
-    return connection.has_close_notify or bool(unread_bytes)

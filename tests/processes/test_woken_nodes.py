@@ -71,8 +71,9 @@ def values_after_waking(nodes, keys):
 def test_a_short_pause_drops_only_the_commands_of_clients_that_gave_up(nodes, connect):
     # With this timeout, the pause stays a short one on a slow machine too.
     assert nodes[0].ask("CONFIG", "SET", "request-timeout", 10_000) == b"OK"
-    gave_up = {name: connect(name) for name in ("closed", "reset", "tls", "tls with alert")}
-    at_once = {name: connect(name) for name in ("at once", "tls at once")}
+    gave_up = {name: connect(name) for name in ("closed", "tls")}
+    at_once = {name: connect(name) for name in ("at once", "reset", "tls at once", "tls with alert")}
+    at_once["reset"].socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     # It never reads its session tickets, so closing it sends a reset.
     new = at_once["tls new"] = connect("tls", is_accepted=False)
     wait_until("the tickets arrive", lambda: select.select([new.socket], [], [], 0)[0])
@@ -80,17 +81,19 @@ def test_a_short_pause_drops_only_the_commands_of_clients_that_gave_up(nodes, co
     with stopped(nodes[0]):
         gave_up["unaccepted"] = connect("", is_accepted=False)
         at_once["unaccepted at once"] = connect("", is_accepted=False)
+        time.sleep(0.2)  # The last replies are older than a wait.
         for name, wire in at_once.items():
-            wire.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, wire is not new)  # It travels with the FIN.
+            if name.endswith("at once"):
+                wire.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)  # It travels with the FIN.
             wire.send(packed("SET", name, "old"))
+            if name == "tls with alert":
+                wire.socket.setblocking(False)
+                with pytest.raises(ssl.SSLWantReadError):
+                    wire.socket.unwrap()
             wire.socket.close()
         for name, wire in (*gave_up.items(), ("waiting", waiting)):
             wire.send(packed("SET", name, "old"))
         time.sleep(0.6)  # The timeout of the clients.
-        gave_up["reset"].socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-        gave_up["tls with alert"].socket.setblocking(False)
-        with pytest.raises(ssl.SSLWantReadError):
-            gave_up["tls with alert"].socket.unwrap()
         for name, wire in gave_up.items():
             wire.socket.close()
             assert nodes[1].ask("SET", name, "new") == b"OK"

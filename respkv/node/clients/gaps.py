@@ -5,8 +5,7 @@ are *stale*: they would undo those writes. A peer can be asked whether it still 
 client cannot. So the length of the *gap* decides.
 
 Rule 1: After `GAP_S` without a turn, a client is stale if it has waited and then hung up. One that hangs up at once
-never meant to wait, as in `printf ... | nc`, so its commands run. If it is unknown how long it has waited, it is stale
-unless these are its first commands: libraries keep their connections, and scripts do not.
+never meant to wait, as in `printf ... | nc`, so its commands run. So do those of a client whose wait is unknown.
 Rule 2: After a long time without a turn, or without a frame from any peer, every client that was silent too is stale.
 A proxy or a lost packet can hide a hang-up.
 Rule 3: Rule 2 needs peers that may have replaced this node. So it does not apply with fewer than three nodes, while a
@@ -148,8 +147,7 @@ class Gaps:
         session = self._admission.clients.get(hang_up.client_id)
         if session is not None and (session.has_hung_up or session.reply_mode == "off"):
             return session.has_given_up
-        is_new = session is None or session.last_command == "NULL"
-        return (hang_up.is_exact or not is_new) and _has_waited(hang_up, within_s=gap_s)
+        return hang_up.is_exact and _has_waited(hang_up, within_s=gap_s)
 
     def _close(self, session: Session, *, after_replies: bool) -> None:
         session.is_stale = True
