@@ -105,3 +105,17 @@ def test_a_sample_that_fails_is_reported_once_and_the_next_one_is_taken(capsys):
     trio.run(sample_for, 5, clock=trio.testing.MockClock(autojump_threshold=0))
     assert (sampler.count, sampler.problem) == (3, "a sample has failed: KeyError('unexpected')")
     assert capsys.readouterr().err.count("Traceback") == 1
+
+
+@pytest.mark.slow
+def test_a_problem_is_shown_only_until_a_node_answers():
+    scene = Scene(nodes=1)
+
+    class Simulated(Sampler):
+        def ask(self, *words):
+            return scene.ask(0, " ".join(words))[0]
+
+    sampler = Simulated(Address("127.0.0.1", 1))
+    sampler.problem = "no node answers"
+    trio.run(sampler.refresh_status)
+    assert (sampler.problem, len(sampler.nodes)) == ("", 1)

@@ -11,6 +11,7 @@ from respkv.config import shared_config
 from respkv.node.node import Node
 from respkv.versions.records import ABSENT, pack_stamp, string, tombstone
 from respkv.versions.vectors import merge, successor
+from tests.simulation.scene import Scene
 from tests.support.harness import Process, World
 
 
@@ -129,3 +130,14 @@ def test_a_flush_reads_no_rows_unless_newer_records_have_left_memory() -> None:
     assert not store.residency.unread
     assert not store.trees.spoilt
     assert store.keys_count() == 1
+
+
+@pytest.mark.slow
+def test_flushdb_keeps_the_hints_of_other_databases() -> None:
+    scene = Scene()
+    assert scene.ask(0, "SELECT 1", "SET flushed 1", "SELECT 0") == [b"OK"] * 3
+    scene.process(2).kill(power_lost=False)
+    scene.run(3)
+    assert scene.ask(0, "SET kept 1", "SELECT 1", "FLUSHDB") == [b"OK"] * 3
+    scene.run(1)
+    assert b"respkv_hints_held:1\r\n" in scene.ask(0, "INFO hints")[0]

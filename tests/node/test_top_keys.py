@@ -7,7 +7,7 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
-from respkv.commands.cluster.top_reports import Hot, Large
+from respkv.commands.cluster.top_reports import COUNT_MAX, Hot, Large
 from respkv.keyspace.heat import REQUESTS_MAX
 from respkv.simulation.clients import Reader
 from respkv.simulation.long_scripts import ticking_clock
@@ -235,3 +235,10 @@ def test_the_time_of_counting_is_no_slowness(threshold_us: int) -> None:
     hot(scene, lambda: None)
     entries, events = scene.ask(0, "SLOWLOG GET -1", "LATENCY LATEST")
     assert ([entry[3] for entry in entries if entry[3][0] == b"RESPKV"], events) == ([], [])
+
+
+def test_the_most_elements_are_found_among_more_keys_than_a_report_holds() -> None:
+    scene = Scene(nodes=1)
+    scene.ask(0, *[f"SADD long{number} {'v' * 30_000}" for number in range(COUNT_MAX + 5)], f"SADD many {members(300)}")
+    scene.run(3)
+    assert large(scene).by_elements[0].key == "many"
