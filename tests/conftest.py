@@ -78,7 +78,8 @@ def pytest_configure(config: pytest.Config) -> None:
     # xdist would begin with the largest groups, and not with the real nodes.
     config.option.loadscopereorder = False
     if config.getoption("timing") and not hasattr(config, "workerinput"):
-        config.pluginmanager.register(Timing())
+        is_compiled = config.getoption("compiled_scenes") == "only"
+        config.pluginmanager.register(Timing("timing-scenes.jsonl" if is_compiled else "timing.jsonl"))
     if config.getoption("hypothesis_profile") != "explore":
         # Hypothesis also draws the constants of all imported modules. Its examples would then depend on which tests a
         # worker has run before. There is no setting for this.

@@ -11,9 +11,12 @@ import contextlib
 import os
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import IO
 
 from respkv.compilation import SWITCH
 from tools.selection import SelectionError, select
@@ -60,13 +63,13 @@ def has_passed(name: str, check: subprocess.Popen[str]) -> bool:
     return not check.returncode
 
 
-def run_pytest(name: str, options: list[str]) -> int:
+def run_pytest(name: str, options: list[str], output: IO[str] | None = None) -> int:
     """Run pytest and return its exit code."""
     started = time.monotonic()
-    ignored = [f"--ignore={test}" for test in STATIC_TESTS]
-    code = subprocess.run([*PYTEST, *ON_WORKERS, SHOW_SLOWEST, *ignored, *options], check=False).returncode
+    command = [*PYTEST, *ON_WORKERS, SHOW_SLOWEST, *[f"--ignore={test}" for test in STATIC_TESTS], *options]
+    code = subprocess.run(command, stdout=output, check=False).returncode
     verdict = {0: "ok", EXIT_NO_TESTS: "none selected"}.get(code, f"FAILED (exit code {code})")
-    print(f"{name:<18}{verdict}  {time.monotonic() - started:.1f} s", flush=True)
+    print(f"{name:<18}{verdict}  {time.monotonic() - started:.1f} s", file=output, flush=True)
     return code
 
 
@@ -86,9 +89,14 @@ def run_tests(arguments: list[str], *, has_paths: bool) -> int:
     options = ["--timing", *([] if ALL in arguments else ["-m", "not release"]), *options]
     if os.environ.get(SWITCH, "no") == "no":
         return run_pytest("tests", options)
-    # A process loads either the sources or the compiled code.
-    codes = [run_pytest("tests", [*options, "--compiled-scenes=without"])]
-    codes.append(run_pytest("compiled scenes", [*options, "--compiled-scenes=only"]))
+    # A process loads either the sources or the compiled code. The scenes use the cores while real nodes wait.
+    with tempfile.TemporaryFile("a+") as output, ThreadPoolExecutor() as pool:
+        scenes = pool.submit(run_pytest, "compiled scenes", ["-n", "2", *options, "--compiled-scenes=only"], output)
+        codes = [run_pytest("tests", [*options, "--compiled-scenes=without"])]
+        print("waiting for the compiled scenes", flush=True)
+        codes.append(scenes.result())
+        output.seek(0)
+        print(output.read(), end="", flush=True)
     return max((code for code in codes if code != EXIT_NO_TESTS), key=abs, default=EXIT_NO_TESTS)
 
 

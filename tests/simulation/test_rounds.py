@@ -11,7 +11,8 @@ from tools.cluster.harness import ROOT
 
 ROUNDS = {"": 40, "--mixed": 50, "--mixed --paged": 10, "--regions": 30, "--gray": 20, "--waking": 20, "--pipelines": 5}
 """The options of each kind, and how many of its seeds are played. `test_linearizable_seeds.py` has those seeds."""
-SEEDS_IN_A_TEST = 5
+SEEDS_IN_A_TEST = 20
+"""Starting the tool costs as much as a seed."""
 FIRST_SEED = 201
 """Other tests play the lower ones."""
 
@@ -28,15 +29,12 @@ def play_seeds(options):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "options",
-    [
-        f"--seeds {first}:{first + SEEDS_IN_A_TEST} {kind}".strip()
-        for kind, count in ROUNDS.items()
-        for first in range(FIRST_SEED, FIRST_SEED + count, SEEDS_IN_A_TEST)
-    ],
+    ("kind", "first"),
+    [(kind, FIRST_SEED + done) for kind, count in ROUNDS.items() for done in range(0, count, SEEDS_IN_A_TEST)],
 )
-def test_seeds(options):
-    assert len(play_seeds(options)) == SEEDS_IN_A_TEST
+def test_seeds(kind, first):
+    end = min(first + SEEDS_IN_A_TEST, FIRST_SEED + ROUNDS[kind])
+    assert len(play_seeds(f"--seeds {first}:{end} {kind}")) == end - first
 
 
 @pytest.mark.slow

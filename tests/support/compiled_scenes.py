@@ -77,12 +77,26 @@ def _is_scene(item: pytest.Function) -> bool:
     return "monkeypatch" not in item.fixturenames or not _patches_code(item)
 
 
+class _FileWithoutScenes(pytest.File):
+    def collect(self) -> list[pytest.Item]:
+        return []
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Replace a named test with its file if that has no scenes, or pytest would fail to find the test."""
+    if config.getoption("compiled_scenes") == ONLY:
+        files = {each: each.partition("::")[0] for each in config.args}
+        config.args[:] = [each if _has_scenes(Path(file)) else file for each, file in files.items()]
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collect_file(file_path: Path, parent: pytest.Collector) -> Iterator[None]:
     """Import no other test file beside compiled code, because it may subclass that."""
     collectors = yield
     is_compiled = parent.config.getoption("compiled_scenes") == ONLY
-    return [] if collectors and is_compiled and not _has_scenes(file_path) else collectors
+    if collectors and is_compiled and not _has_scenes(file_path):
+        return [_FileWithoutScenes.from_parent(parent, path=file_path)]
+    return collectors
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

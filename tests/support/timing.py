@@ -14,8 +14,7 @@ import pytest
 from tools.soaking.usage import descendants
 
 FILES_SHOWN = 20
-TIMES_FILE = Path(__file__).parents[2] / "build" / "timing.jsonl"
-"""`--timing` writes a line for each test: its name, its CPU time and its wall time."""
+FOLDER = Path(__file__).parents[2] / "build"
 
 
 def cpu_time_s(*, with_running_children: bool) -> float:
@@ -48,18 +47,20 @@ class Stopwatch:
 class Timing:
     """Ends a run with the files that took the most CPU time, for `--timing`."""
 
-    def __init__(self) -> None:
+    def __init__(self, file_name: str) -> None:
+        """The file gets a line for each test: its name, its CPU time and its wall time."""
+        self._file = FOLDER / file_name
         self._cpu_s: Counter[str] = Counter()
         self._wall_s: Counter[str] = Counter()
-        TIMES_FILE.parent.mkdir(exist_ok=True)
-        TIMES_FILE.write_text("")
+        FOLDER.mkdir(exist_ok=True)
+        self._file.write_text("")
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         test = report.nodeid
         self._cpu_s[test] += getattr(report, "cpu_s", 0.0)  # A worker that has crashed reports none.
         self._wall_s[test] += report.duration
         if report.when == "teardown":
-            with TIMES_FILE.open("a") as file:
+            with self._file.open("a") as file:
                 file.write(json.dumps([test, round(self._cpu_s[test], 2), round(self._wall_s[test], 2)]) + "\n")
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
