@@ -136,3 +136,10 @@ def test_each_region_reports_its_own_copies_and_shares():
     assert [(each.copies, each.keys) for each in status.regions] == [(3, 8), (2, 8)]
     assert [sum(node.owns_ratio for node in status.nodes if node.region == name) for name in ("eu", "us")] == [1, 1]
     assert (status.cluster.n, status.margins[0].nodes, status.margins[0].stopped_by) == (2, 2, ["region eu"])
+
+
+@pytest.mark.parametrize("count", [2, 4])
+def test_a_file_that_asks_for_other_shards_is_named(count):
+    status = status_of("abc", "bca")
+    status.nodes[0] = replace(status.nodes[0], unfinished=f"shards={count}")
+    assert any(f"asks for `db0-shards {count}`" in line for line in said(status)) == (count != 2)

@@ -191,3 +191,11 @@ def test_random_members_have_their_scores() -> None:
         assert count < 0 or len(set(flat)) == length
         pairs = decoded(leader("ZRANDMEMBER", "k", count, "WITHSCORES", resp=3))
         assert all(float(name) == score for name, score in pairs)
+
+
+@pytest.mark.parametrize("command", ["ZINTER", "ZUNION"])
+def test_an_infinite_score_with_weight_zero_counts_as_zero(command: str) -> None:
+    leader = Leader()
+    leader("ZADD", "small", "inf", "a")
+    leader("ZADD", "large", 5, "a", 6, "b")
+    assert decoded(leader(command, 2, "small", "large", "WEIGHTS", 0, 1, "WITHSCORES"))[:2] == [b"a", b"5"]

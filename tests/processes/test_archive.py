@@ -149,7 +149,9 @@ def test_the_archive_outlives_kills_and_a_folder_that_is_away_and_never_fills_th
             assert node.ask("SET", f"{name}:{number}", os.urandom(600_000)) == b"OK"
 
     def names_at(wall_ms):
+        assert spare[0].ask("SET", "bystander", 1) == b"OK"
         assert respkv("restore", url, "--at", show_time(wall_ms), "--into", 1, "--yes", "-p", spare[0].port) == 0
+        assert spare[0].ask("DEL", "bystander") == 1, "--into empties no other database"
         return sorted({key.partition(b":")[0] for _, key in contents(spare[0])})
 
     def held():

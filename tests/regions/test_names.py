@@ -80,3 +80,12 @@ def test_two_regions_that_have_removed_each_other_say_so_and_can_be_united():
     assert scene.ask(0, "RESPKV REBALANCE") == [b"OK"]
     scene.wait_until(lambda: scene.ask(0, "SCARD k") == [2])
     assert not any(node.live.why_split() for _, node in scene.world.nodes())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("region", ["default", "us"])
+def test_only_a_newcomer_of_another_region_needs_members_that_know_regions(region):
+    newcomer = Scene(nodes=2, newcomers=1).process(1)
+    newcomer.region = region
+    newcomer.start()
+    assert newcomer.node.regions.joining.needs_support() == (region == "us")

@@ -84,3 +84,8 @@ def test_an_index_with_a_regular_expression_needs_the_newer_format():
     assert [shards.ask(b"FT.SEARCH", f"@t:{{{tag}}}")[0] for tag in ("xy", "yx")] == [1, 0]
     assert shards.definition.needs_newer_format
     assert not parse_definition(b"i", words_in("""ON JSON SCHEMA '$.t[?(@ == "=~")]' AS t TAG""")).needs_newer_format
+
+
+def test_an_empty_list_belongs_to_the_null_group(shop):
+    steps = "GROUPBY 1 @n REDUCE TOLIST 1 @s AS all GROUPBY 1 @all REDUCE COUNT 0 AS count"
+    assert shop.ask(b"FT.AGGREGATE", f"* {steps} DIALECT 2")[0] == 2
