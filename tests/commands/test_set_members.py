@@ -143,6 +143,12 @@ def test_events() -> None:
         ("SADDEX k PX 1 MEMBERS 1 d", "sadd sexpire sexpired"),
         ("SADDEX k PXAT 1 MEMBERS 2 b c", "srem del"),
         ("SADDEX k PX 1 MEMBERS 1 d", "sadd sexpire sexpired del"),
+        ("SADDEX k EX 100 MEMBERS 3 a b stays", "sadd sexpire"),
+        ("SMOVE k {k} a", "srem sadd sexpire"),
+        ("SADD k a", "sadd"),
+        ("SMOVE k {k} a", "srem spersist"),
+        ("SADD other b", "sadd"),
+        ("SMOVE k other b", "sexpire srem"),
     ]:
         client.ask(line)
         world.run(0.5)
