@@ -115,7 +115,8 @@ class Offers:
         return bool(end) and words[0].upper() == (b"RPUSH" if end == FROM_LEFT else b"LPUSH")
 
     def has_room_for_push(self, key: bytes) -> bool:
-        return len(self._pushes.get(key, ())) < PUSHES_MAX
+        """Return whether a push may run. On an expired list, it would remove the offered elements."""
+        return len(self._pushes.get(key, ())) < PUSHES_MAX and not self._keyspace.has_expired(key)
 
     def _first(self, key: bytes) -> bytes:
         """Return the token of the oldest reservation of a key, or nothing."""

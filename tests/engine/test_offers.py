@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 from collections import Counter
 from string import ascii_lowercase
 
@@ -316,3 +317,27 @@ def test_the_simulator_draws_takes_that_arrive_early(monkeypatch: pytest.MonkeyP
         if any(held):
             return
     pytest.fail("no take had to wait for an earlier offer")
+
+
+@pytest.mark.slow_cases
+@pytest.mark.parametrize(
+    "wait",
+    [
+        "BLPOP {high} 1",
+        "BRPOP {low} {high} 1",
+        "BLMPOP 1 1 {high} LEFT",
+        "BLMOVE {high} {{{high}}} LEFT LEFT 1",
+        "BRPOPLPUSH {high} {low} 1",
+        "BZPOPMIN {high} 1",
+    ],
+)
+def test_waiters_get_elements_whose_key_expires_at_once(wait: str) -> None:
+    queues = Queues(delay_s=(0.005, 0.005))
+    key, workers = queues.high, queues.workers(1, 2, command=wait.format(high=queues.high, low=queues.low))
+    push = f"ZADD {key} 1 one 2 two" if "BZ" in wait else f"RPUSH {key} one two"
+    queues.world.run(0.3)
+    queues.producer.post("MULTI", push, f"PEXPIRE {key} 1", "EXEC")
+    queues.world.run(2)
+    assert sorted(re.findall(b"one|two", b"".join(worker.replies(1) for worker in workers))) == [b"one", b"two"]
+    assert queues.producer.replies(4).endswith(b":2\r\n:1\r\n")
+    assert queues.producer("EXISTS", key) == 0
