@@ -64,9 +64,17 @@ class Archive:
         return notes.moment_of(max(stamps, default=0))
 
     def logged_at(self) -> float:
-        """Return when a node has last logged a record. While all nodes are down, `now` stays at that time."""
-        logs = [directories[-1][0].times for directories in self._directories.values()]
-        return max([times[-1] for times in logs if times], default=0.0)
+        """Return the time at which `now` stays while all nodes are down.
+
+        That is the time of the last record, unless its node had just started. Such a node does not trust its wall clock
+        yet, so its hybrid clock stays behind, and a restore must not take anything for expired by that wall clock.
+        """
+        found = 0.0
+        for directories in self._directories.values():
+            hold = directories[-1][0]
+            if last := next(filter(None, (notes.clocks_in(*record) for record in reversed(hold.log))), None):
+                found = max(found, hold.times[-1] - max(last.wall_ms - (last.stamp >> LOGIC_BITS), 0) / 1000)
+        return found
 
     def restore(self, moment: int, *, began: float) -> Snapshot | None:
         """Return the cut of a moment that `now` returned at the time `began`, or None if no node has a share of it."""
