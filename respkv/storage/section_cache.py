@@ -9,8 +9,8 @@ Rule 3: A failed read ends the process at once, because the command that needed 
 Rule 4: Each turn has a budget for reads. Once it is spent, requests for large collections wait in `LoadQueue`, so that
 a slow disk delays neither other requests nor gossip. They also wait while too many changed sections are not yet on
 disk.
-Rule 5: A step of background work ends when that budget is spent (`begin_step`). A count of elements is no limit,
-because each may be in another section, and of any length.
+Rule 5: A step of background work ends when that budget is spent, or after `STEPS_S_PER_TURN` (`begin_step`). A count of
+elements is no limit, because each may be in another section, packed, and of any length.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ BYTES_PER_READ: Final = 32 << 10
 COPIED_BYTES_PER_READ: Final = 16 << 10
 """A background step is also charged one read for every this many bytes of stored units that it changes."""
 READ_S_PER_TURN: Final = 0.01
+STEPS_S_PER_TURN: Final = 0.01
 SEARCH_S_PER_TURN: Final = 3.0
 """How long the searches of lists that do not fit in memory may stall the node in one turn. They share this time,
 because a transaction or a script can have any number of them."""
@@ -59,6 +60,7 @@ class SectionCache(Account):
         "_read",
         "_read_s",
         "_reads_count",
+        "_steps_end_at",
         "_writing",
         "_written",
         "bytes_max",
@@ -88,6 +90,7 @@ class SectionCache(Account):
         self._has_step = False
         self._copied_bytes = 0
         """Whether a background step has begun in this turn, and how much was copied since."""
+        self._steps_end_at = 0.0
         self.is_behind = False
         """Whether changed sections fill memory, because a freeze has yet to store them."""
         self.is_spent = False
@@ -146,7 +149,13 @@ class SectionCache(Account):
         return self._ends_step
 
     def _ends_step(self) -> bool:
-        return self.is_spent
+        return self.is_spent or self.is_out_of_time()
+
+    def is_out_of_time(self) -> bool:
+        """Return whether background steps have used their time of this turn. It counts from the first call."""
+        now = self.clock()
+        self._steps_end_at = self._steps_end_at or now + STEPS_S_PER_TURN
+        return now >= self._steps_end_at
 
     def end_turn(self, *, bytes_max: int, is_behind: bool) -> None:
         """Reset the read budget for the next turn, and set the size of the cache (0 means no limit).
@@ -154,7 +163,7 @@ class SectionCache(Account):
         With `is_behind` the budget counts as spent, so requests for large collections wait.
         """
         self.bytes_max, self._reads_count, self._read_s = bytes_max, 0, 0.0
-        self.searched_s = 0.0
+        self.searched_s = self._steps_end_at = 0.0
         self._has_step, self._copied_bytes = False, 0
         self.is_behind = self.is_spent = is_behind
 

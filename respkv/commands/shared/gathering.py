@@ -16,8 +16,10 @@ from __future__ import annotations
 from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.directory import Directory
 from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.kinds.table import KINDS
 from respkv.engine.table import find_with_subcommand
 from respkv.errors import RefusalError
+from respkv.keyspace import expiring
 from respkv.keyspace.keyspace import Keyspace
 from respkv.keyspace.limits import FEW_ELEMENTS_MAX, too_large
 
@@ -48,7 +50,10 @@ def check_whole(db: Keyspace, words: list[bytes], key: bytes, *, kind: int = 0) 
     """Check all elements of a key. With `kind`, a key of another type passes, so that the command gets WRONGTYPE."""
     if not db.fits_whole(key):
         found = db.kind(key)
-        if found and (found == kind or not kind):
+        if kind and found == kind and expiring.has_expired_elements(db, key):
+            part = KINDS.visible[kind].for_reading(db.collection(key), db.now_ms)
+            check_several(db, words, [] if part is None else [part.cells])
+        elif found and (found == kind or not kind):
             raise refusal(words)
 
 
