@@ -7,6 +7,7 @@ Rule 1: SADD of a member that exists does not undo a concurrent SPEXPIREAT.
 Rule 2: SINTERSTORE leaves out expired members, and stores the earliest deadline of the others.
 Rule 3: SMOVE carries the deadline of its member.
 Rule 4: If a key is written as a set and as a hash at once, the type that wins keeps its own deadline.
+Rule 5: A blocked client gets an element whose list expires a millisecond after the push.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
+from respkv.simulation.clients import Reader
 from respkv.simulation.faults import Faults
 from respkv.simulation.history import Outcome, Request
 from respkv.simulation.programs import Program, Programs
@@ -107,6 +109,19 @@ class ExpiringSets(Programs):
                     if found not in [[each] for each in allowed]:
                         yield f"{played.words(line)} gives {found!r} instead of one of {allowed}, after {cause}"
                 yield from self._check_count(played)
+
+    def check_signal(self) -> Iterator[str]:
+        """Wake a client as some locks do (rule 5). That leaves a tombstone, so call it after the checks at rest."""
+        database, process = self.rng.choice(self.world.scenario.databases), self.rng.choice(self.world.present)
+        waiter, pusher = Reader(self.world, process), Reader(self.world, process)
+        for reader in waiter, pusher:
+            reader.select(database)
+        waiter.send([[b"BLPOP", b"Esignal", b"5"]])
+        self.world.schedule.run_until(self.world.schedule.now + 1.0)
+        pushed = pusher.ask([b"MULTI"], [b"LPUSH", b"Esignal", b"1"], [b"PEXPIRE", b"Esignal", b"1"], [b"EXEC"])
+        self.world.wait(lambda: "waiting" * len(waiter.waiting), 10.0)
+        if pushed[-1] == [1, 1] and waiter.replies[-1] != [b"Esignal", b"1"]:
+            yield f"a client of db{database} has missed an element that expired at once: {waiter.replies[-1]!r}"
 
     def _expectations(self, played: _Round) -> Iterator[tuple[str, list[int], Request]]:
         """Yield reads of a deadline, each with the replies that it may get at rest, and the request that set it."""

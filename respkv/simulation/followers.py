@@ -6,6 +6,7 @@ other keys.
 
 Rule 1: At rest the copy equals the cluster, unless a power cut may have taken back writes that the client has read.
 Rule 2: Its own database gets no `rescan` without a flush, a lost log, or more names than a backlog may hold.
+Rule 3: While one node is down, the expiry of a collection or an element is named within `NAMED_WITHIN_S`.
 """
 
 from __future__ import annotations
@@ -25,6 +26,13 @@ from respkv.simulation.world import World
 
 KEYS: Final = 12
 WRITES: Final = ("SET % 1", "SET % 2", "SET % 3 PX 300", "APPEND % 4", "SADD % 5", "DEL %", "PEXPIRE % 200")
+EXPIRING: Final = (
+    "HSET % f 1, PEXPIRE % 3000",
+    "HSET % stays 1, HSETEX % PX 3000 FIELDS 1 f 1",
+    "SADD % stays, SADDEX % PX 3000 MEMBERS 1 m",
+)
+EXPIRY_S, NAMED_WITHIN_S = 3.0, 4.0
+OUTAGE_RATIO: Final = 0.3
 POLLS: Final = 10
 CATCH_UP_S: Final = 20.0
 FLUSH_RATIO: Final = 0.15
@@ -145,3 +153,33 @@ class Follower(Programs):
         may_overflow = size_of(self._names) * len(self._patterns) > backlog_bytes_max(world.settings.maxmemory)
         if self._rescans and not (self._has_flushed or scenario.loses_disks or world.wipes() or may_overflow):
             yield f"the entries {self._rescans} ask for a rescan of db{FOLLOWED} without a reason"
+
+    def check_outage(self) -> Iterator[str]:
+        """Let keys expire while a node is down (rule 3). It stays down, so no other check may follow."""
+        world, nodes = self.world, self.world.nodes()
+        if not self._patterns or self.rng.random() >= OUTAGE_RATIO:
+            return
+        layout = nodes[0][1].store.layout
+        replicas = world.primaries_of(layout.first(FOLLOWED))
+        if min(len(replicas), len(world.primaries_of(layout.first(STREAMS)))) < 3:
+            return
+        names = [b"key-outage%d" % number for number in range(len(EXPIRING))]
+        for name, lines in zip(names, EXPIRING, strict=True):
+            packet = [line.split() for line in lines.encode().replace(b"%", name).split(b",")]
+            if self.read_at_rest(FOLLOWED, packet) != [1, 1]:
+                return
+        world.schedule.run_until(world.schedule.now + EXPIRY_S / 3)
+        self.run_to_end([self._poll(FOLLOWED)])
+        self.rng.choice(replicas).kill()
+        world.schedule.run_until(world.schedule.now + EXPIRY_S + NAMED_WITHIN_S)
+        fields: set[bytes] = set()
+
+        def read() -> Program:
+            words = [b"XRANGE", stream_key(FOLLOWED), b"(" + self._last_ids[FOLLOWED], b"+"]
+            (request,) = yield from self.call(STREAMS, [words])
+            assert isinstance(request.reply, list), request
+            fields.update(field for _, entry in request.reply for field in entry)
+
+        self.run_to_end([read()])
+        if b"rescan" not in fields and not fields.issuperset(names):
+            yield f"the expiry of {sorted(set(names) - fields)} was not named while a node was down"

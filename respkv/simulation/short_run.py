@@ -85,7 +85,8 @@ class ShortRun:
         self._searches = Searches(world)
         if Feature.INDEXES in world.scenario.features:
             self._beside += [self._searches, Walks(world, self._searches.stories)]
-        self._beside += [Follower(world), self._stock]
+        self._follower, self._sets = Follower(world), ExpiringSets(world)
+        self._beside += [self._follower, self._stock]
         if world.scenario.features:
             self._beside.append(OrderlyChanges(world, random.Random(f"orderly {world.scenario.seed}")))
             self._beside.append(Replacement(world, random.Random(f"replacement {world.scenario.seed}")))
@@ -94,7 +95,7 @@ class ShortRun:
             self._beside += [subscribers, UniqueKeys(world, self._fork(), subscribers)]
             self._beside += [Filters(world), Documents(world), TopKeys(world), RangeRemovals(world)]
             self._beside += [TrimmedSets(world), Intersections(world)]
-        self._beside.append(ExpiringSets(world))
+        self._beside.append(self._sets)
         self._backups = backups
         self._beside.append(backups)
         world.network.on_wide_frame = self._on_wide_frame
@@ -159,6 +160,12 @@ class ShortRun:
             if isinstance(each, Programs):
                 yield from (violation for cut in self._backups.snapshots for violation in each.check_cut(cut))
             yield from each.check()
+
+    def check_expiries(self) -> Iterator[str]:
+        """Let new keys expire in the cluster that the seed has left. It is no longer at rest afterwards."""
+        if Feature.CHANGE_STREAMS in self._world.scenario.features or self._world.scenario.members_expire:
+            yield from self._sets.check_signal()
+            yield from self._follower.check_outage()
 
     def _why_not_started(self) -> str:
         world = self._world

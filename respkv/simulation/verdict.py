@@ -153,7 +153,7 @@ def _play_short(world: World, load: LinearizableLoad | None, backups: Backups, e
     run = ShortRun(world, load, backups, encounters)
     if obstacle := run.play():
         return [obstacle]
-    return [*_check_at_rest(world, backups), *run.check(), *check_sections(world)]
+    return [*_check_at_rest(world, backups), *run.check(), *check_sections(world), *run.check_expiries()]
 
 
 def _check_at_rest(world: World, backups: Backups) -> Iterator[str]:

@@ -136,8 +136,9 @@ def test_every_field_of_a_rate_limiter_expires() -> None:
 
 
 @pytest.mark.slow
-def test_a_cache_is_told_of_each_field_although_a_replica_is_away() -> None:
-    scene = Scene(nodes=3)
+@pytest.mark.parametrize(("w", "stored_count"), [("1", 1), ("2", 0)], ids=["the removal waits", "it does not"])
+def test_a_cache_is_told_of_each_field_although_a_replica_is_away(w: str, stored_count: int) -> None:
+    scene = Scene(nodes=3, directives={"write-quorum": w})
     key = scene.key_of(primary=0)
     scene.process(2).kill(power_lost=False)
     scene.run(5)
@@ -150,7 +151,7 @@ def test_a_cache_is_told_of_each_field_although_a_replica_is_away() -> None:
     scene.run(0.25)
     assert key.encode() not in scene.node(0).tracking.readers
     assert scene.ask(1, f"EXISTS {key}", "SCAN 0 COUNT 10000", "DBSIZE") == [0, [b"0", []], 0]
-    assert scene.node(0).store.keys_count() == 1
+    assert scene.node(0).store.keys_count() == stored_count
 
 
 @pytest.mark.slow

@@ -36,6 +36,7 @@ from tests.datatypes import test_field_expiry_in_a_cluster as test_field_expiry
 from tests.datatypes import test_resets_in_a_cluster as test_resets
 from tests.datatypes import test_unions_in_a_cluster as test_unions
 from tests.engine import test_long_scripts_in_a_cluster as test_long_scripts
+from tests.engine import test_offers
 from tests.engine import test_retries as retried
 from tests.leader import test_handover
 from tests.linearizable import test_hung_disks as hung
@@ -45,6 +46,7 @@ from tests.linearizable import test_linearizable_leaders as leaders
 from tests.linearizable import test_shard_rules as shard_rules
 from tests.linearizable import test_shard_switches as shard_switches
 from tests.node import test_caches_with_faults as test_caches
+from tests.node import test_expiry_in_outages as outages
 from tests.node import test_gaps, test_joining, test_rings, test_shortcuts, test_sweeps, test_unloaded_keys
 from tests.node import test_pipeline_order as pipelined
 from tests.node import test_table_survey as startup_scan
@@ -173,6 +175,16 @@ SCENES: dict[str, Callable[[], None]] = {
     "busy queue is checked": followers.test_neither_a_busy_queue_nor_another_key_needs_a_check,
     "copied directory votes": rare_rings.test_the_votes_of_a_copied_directory_do_not_count,
     "dead peers close all": partial(test_gaps.test_only_stale_commands_are_dropped, "dead-peers", 6.0, 3),
+    "expiry ignores the other side": partial(
+        outages.test_a_longer_expiry_of_the_other_side_survives, 3, "RESPKV QUORUM R 1 W 1"
+    ),
+    "expiry waits for a single node": partial(outages.test_expiries_are_reported_while_a_replica_is_down, {}, False),
+    "offered elements expire": partial(
+        test_offers.test_waiters_get_elements_whose_key_expires_at_once, "BLPOP {high} 1"
+    ),
+    "overdue expiry is not named": partial(
+        outages.test_expiries_are_reported_while_a_replica_is_down, {"directives": outages.UNSAFE}, True
+    ),
     "endless turn is no gap": partial(
         test_gaps.test_heartbeats_do_not_hide_a_gap_in_which_the_node_was_replaced, 63.0, 0.0
     ),

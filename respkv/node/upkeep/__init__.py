@@ -7,6 +7,7 @@
 `reloading`    brings all records back into memory afterwards.
 `caches`       keeps databases within their limits; `eviction` chooses and deletes keys for it.
 `expiry`       drops expired values; `sweep_pace` paces its search of the tables.
+`overdue_elements` counts the expired fields and members that wait for other nodes, and limits their memory.
 `flush`        drops what FLUSHALL removed.
 `change_streams` reports the keys that change. `backlog` keeps their names, and `change_collector` appends them.
 `cron`         publishes figures about the node once a second; `refused_scripts` notices -CROSSSLOT for it.

@@ -156,6 +156,12 @@ class ChangeStreams:
             if watch.matches(name):
                 self.backlog.add(database, name, now)
 
+    def note_expired(self, key: bytes) -> None:
+        """Report a key that has expired, or whose elements have, although its record stays as it is."""
+        if self.is_on:
+            self._add(key, self._local.turn.now)
+            self._start()
+
     # --- nodes that leave
 
     def adopt(self, changes: Changes, database: int) -> bool:

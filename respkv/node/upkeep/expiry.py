@@ -13,8 +13,9 @@ itself would lose those of which another node has changed the expiry.
 Rule 4: in a linearizable database that also holds for strings, because a key must not return when the leader changes.
 Rule 5: with several regions, only the first live one deletes collections, when `keyspace.endings` allows it.
 Rule 6: rules 2 to 5 also hold for the expired elements of a hash or a set, which are removed some at a time.
-Rule 7: while a replica is away, expired collections wait as `storage.overdue` keys. They come up again when the routes
-allow their deletion, because there may be millions by then.
+Rule 7: while unreachable nodes may have extended their expiry, expired collections wait as `storage.overdue` keys. They
+come up again when the routes allow their deletion, because there may be millions by then.
+Rule 8: a change stream sees only changed records. So each replica reports what has expired and is still stored.
 """
 
 from __future__ import annotations
@@ -41,9 +42,11 @@ from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
 from respkv.leader.notifications import EXPIRED, Notifications
 from respkv.metrics import NodeStatistics
+from respkv.node.upkeep.overdue_elements import OverdueElements
 from respkv.node.upkeep.sweep_pace import CYCLE_MS, LEAD_MS, SweepPace
 from respkv.pubsub.tracking import Tracking
 from respkv.regions.arrivals import FarArrivals
+from respkv.repair.rebuilding.lowest_quorums import LowestQuorums
 from respkv.resp.writer import ONE, ZERO
 from respkv.storage.key_counts import entry_bytes, first_due_ms
 from respkv.storage.timetables import NEVER_MS, TICK_MS, tick_of
@@ -70,6 +73,8 @@ RETRY_MS_MIN: Final = 250
 RETRY_MS_MAX: Final = 60_000
 """A collection that this node cannot delete is checked again after a quarter of the time since its expiry, within these
 limits."""
+LATE_MS: Final = 1000
+"""What is still stored this long after its expiry is overdue, whatever keeps its leader from removing it."""
 ROWS_PER_SCAN: Final = 250
 COST_OF_A_SCAN: Final = 10
 """In rows, because partitions may be small or empty."""
@@ -80,7 +85,8 @@ PAUSE_AFTER_SWEEP_S: Final = 1.0
 PAUSE_AFTER_OVERFLOW_S_MAX: Final = 60.0
 START_LOOK_S: Final = 1.0
 """How often a node that has started looks whether it knows the clock of a peer."""
-_ELEMENTS_DELETED: Final = b"+FIELDS\r\n"
+_CONTINUE: Final = b"+FIELDS\r\n"
+"""The result of a deletion after which more expired elements may be left."""
 _OVERFLOWED: Final = b"overflowed"
 """The result of a sweep that has stopped, because the timetable had to leave out again all that it had added."""
 
@@ -102,7 +108,7 @@ class _Deletion(Job):
 class Expiry:
     """Finds expired records, and sweeps the tables for those that are not in memory."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - one for each part that an expiry concerns
         self,
         *,
         executor: Executor,
@@ -114,8 +120,15 @@ class Expiry:
         rows: RowReader,
         far_arrivals: FarArrivals,
         members: Callable[[], list[NodeId]],
+        quorums: LowestQuorums,
+        overdue_elements: OverdueElements,
+        report: Callable[[bytes], None],
     ) -> None:
-        """`members` returns all members except those that are away and will be rebuilt."""
+        """`members` returns all members except those that are away and will be rebuilt.
+
+        `report` names a key in its change stream.
+        """
+        self._quorums, self._overdue_elements, self._report = quorums, overdue_elements, report
         coordinator = self._coordinator = operations.coordinator
         turn = self._turn = coordinator.turn
         self._store = coordinator.store
@@ -188,7 +201,7 @@ class Expiry:
         return {
             "expiry_behind_ms": max(self._wall_ms() - min(self._first_ms(), cold.complete_before_ms), 0),
             "expiry_timetable_bytes": cold.used_bytes,
-        }
+        } | self._overdue_elements.figures()
 
     def _first_ms(self) -> int:
         return min(self._key_counts.timetable.first_ms(), self._key_counts.cold_timetable.first_ms())
@@ -294,17 +307,30 @@ class Expiry:
             return
         at_ms = first_due_ms(record)
         if self._is_overdue(partition, key, record, wall_ms):
-            self._key_counts.overdue.add(partition, key, entry_bytes(key, record) + self._store.elements.size(key))
+            self._note_overdue(partition, key, record, wall_ms)
             self._key_counts.overdue.waiting.add(partition)
             if self._leads(partition):
                 # Clients must not cache it.
                 self._tracking.expired(key)
             at_ms = wall_ms + RETRY_MS_MAX
         elif at_ms <= wall_ms:
+            is_late = at_ms + LATE_MS <= wall_ms and is_collection(record) and not is_linearizable(key)
             at_ms = _until_hidden_ms(record, _retry_ms(at_ms, wall_ms), wall_ms=wall_ms)
+            if is_late:
+                at_ms = min(at_ms, self._note_overdue(partition, key, record, wall_ms))
             if _needs_leader(key, record) and key not in self._deleting and self._leads(partition):
                 at_ms = min(at_ms, self._delete_collection(partition, key, record))
         self._key_counts.postpone(partition, key, at_ms, now_ms=wall_ms)
+
+    def _note_overdue(self, partition: int, key: bytes, record: bytes, wall_ms: int) -> int:
+        """Count and report what has expired of a collection (rule 8). Returns when to do that again."""
+        overdue = self._key_counts.overdue
+        if hidden_from_ms(record) <= wall_ms and key not in overdue.in_memory(partition):
+            overdue.add(partition, key, entry_bytes(key, record) + self._store.elements.size(key))
+            self._report(key)
+        if elements_due_ms(record) > wall_ms:
+            return NEVER_MS
+        return max(self._overdue_elements.note(partition, key, wall_ms), wall_ms + RETRY_MS_MIN)
 
     def _delete_collection(self, partition: int, key: bytes, record: bytes) -> int:
         """Delete an expired collection or elements. If they have to stay, return when the next element expires."""
@@ -320,9 +346,13 @@ class Expiry:
         return NEVER_MS
 
     def _delete(self, db: Keyspace, words: list[bytes]) -> bytes:
+        if self._may_miss_writes(db.partition(words[1])):
+            return ZERO  # More nodes have become unreachable since it was submitted.
         if self._has_own_expiry_passed(self._store.get(words[1])):
             return ONE if db.delete_expired(words[1]) else ZERO
-        return _ELEMENTS_DELETED if expiring.delete_expired_elements(db, words[1], until_ms=self._wall_ms()) else ZERO
+        if self._store.elements.cache.is_out_of_time():
+            return _CONTINUE  # Other keys have used up this turn.
+        return _CONTINUE if expiring.delete_expired_elements(db, words[1], until_ms=self._wall_ms()) else ZERO
 
     def _has_own_expiry_passed(self, record: bytes) -> bool:
         """Return whether a key has expired as a whole, and not only some of its elements."""
@@ -343,8 +373,12 @@ class Expiry:
             return True
         if route.is_linearizable or (not table.sloppy and route.quorum.r + route.quorum.w > route.quorum.n):
             return False
-        gone_count = len(route.primary_set & self._gone)
-        return route.spread_count + route.local_confirms + gone_count < route.quorum.n or bool(route.consulted)
+        quorum, current_count = route.quorum, route.spread_count + route.local_confirms
+        if route.consulted or current_count + len(route.primary_set & self._gone) >= quorum.n:
+            return bool(route.consulted)
+        # Fewer than W nodes cannot acknowledge a write by themselves, even with fallbacks.
+        w = self._quorums.lowest_beside(quorum.w)
+        return len(table.near - table.usable) >= w or quorum.r + w <= quorum.n or current_count < quorum.r
 
     def _has_far_writes(self, key: bytes, record: bytes) -> bool:
         """Return whether all has arrived that other regions wrote before a collection expired. If not, ask them."""
@@ -364,7 +398,12 @@ class Expiry:
         self._deleting.discard(key)
         self._statistics.expired_keys += reply == ONE
         partition = self._store.partition(key)
-        if reply == _ELEMENTS_DELETED and key in self._key_counts.volatile[partition]:
+        if key not in self._key_counts.volatile[partition]:
+            return
+        if reply.startswith(b"-") and self._store.elements.is_divided(key):
+            # A long removal has many steps that can fail, so the pause must not grow with the time since the expiry.
+            self._key_counts.postpone(partition, key, self._wall_ms() + RETRY_MS_MIN, now_ms=self._wall_ms())
+        elif reply == _CONTINUE:
             # More may have expired, and need not wait for a retry.
             due_ms = first_due_ms(self._store.records(partition)[key])
             self._key_counts.postpone(partition, key, due_ms, now_ms=self._wall_ms())

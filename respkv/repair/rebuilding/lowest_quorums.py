@@ -103,6 +103,11 @@ class LowestQuorums:
         """Return the lowest W that a member has seen, or None if it has published none."""
         return self._lowest.get(member)
 
+    def lowest_beside(self, w: int) -> int:
+        """Return the lowest W that may have been used in a database with this W, such as by a single connection."""
+        seen = self._lowest.get(self._local.me, w)
+        return min(w, seen) if seen < self._configured else w
+
     def heard_after_s(self) -> float:
         return HEARD_AFTER_INTERVALS * self._local.cluster.settings.gossip_interval / 1000
 

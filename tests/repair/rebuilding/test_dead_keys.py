@@ -222,7 +222,7 @@ def test_member_of_an_earlier_release_is_not_marked() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("scenario", "far"),
-    [({"nodes": 5, "seed": 2}, [3, 4]), ({"regions": "eu eu us us"}, [2, 3])],
+    [({"nodes": 5}, [3, 4]), ({"regions": "eu eu us us"}, [2, 3])],
     ids=["sloppy", "region"],
 )
 def test_dead_keys_move_to_the_disk_in_a_larger_cut(scenario: dict[str, Any], far: list[int]) -> None:

@@ -8,7 +8,10 @@ from respkv.datatypes.types import deadlines
 from respkv.datatypes.types.deadlines import FIELD_DEADLINES, Members, Times
 from respkv.datatypes.types.unexpired import Unexpired
 from respkv.keyspace.endings import Endings
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.runner import CommandRunner
+from respkv.node.upkeep.change_streams import ChangeStreams
+from respkv.repair.rebuilding.lowest_quorums import LowestQuorums
 from respkv.versions.records import FOREVER, HASH, SET
 from tests.simulation.bug import Patch, bug
 
@@ -79,3 +82,27 @@ def bulk_removal_bypasses_deadlines() -> list[Patch]:
         # Their deadlines then look stale. Removing them from that empty order would raise at once.
         (Times, "remove", lambda self, member: self.count and remove(self, member)),
     ]
+
+
+@bug("expiry waits for a single node")
+def expiry_waits_for_a_single_node() -> list[Patch]:
+    """Nothing is removed while one replica is down, although it cannot acknowledge a write alone."""
+    return [(LowestQuorums, "lowest_beside", lambda self, w: 1)]
+
+
+@bug("expiry ignores the other side")
+def expiry_ignores_the_other_side() -> list[Patch]:
+    """Elements are removed although a connection with W=1 may have extended them."""
+    return [(LowestQuorums, "lowest_beside", lambda self, w: w)]
+
+
+@bug("overdue expiry is not named")
+def overdue_expiry_is_not_named() -> list[Patch]:
+    """A change stream learns of an expiry only from the removal."""
+    return [(ChangeStreams, "note_expired", lambda self, key: None)]
+
+
+@bug("offered elements expire")
+def offered_elements_expire() -> list[Patch]:
+    """The take of a blocked client finds nothing if the key has expired since the offer."""
+    return [(Keyspace, "run_before_expiry", lambda self, key, run, words: run(self, words))]
