@@ -76,7 +76,7 @@ def _write_key_by_key(
 ) -> list[str]:
     """Write each key as a client reads it, and return warnings."""
     first = Masters(node, is_whole=bool(saved_by))
-    numbers = find_databases(first.nodes, reporter)
+    numbers = find_databases(first.nodes, reporter, tally)
     if numbers is None:
         _refuse_limited_user(node, path)
         tally.fail_in_part(b"keys of other databases, if any", "the user may not ask for them. Give it +select +dbsize")

@@ -51,6 +51,7 @@ def write_cut(
                     yield files.packed_database(database)
                 yield from entries.records
                 tally.count += entries.count
+                tally.skip_streams(entries.change_streams)
                 for key in entries.with_siblings:
                     tally.fail_in_part(key, ONLY_NEWEST)
                 for key in entries.with_hidden_types:

@@ -10,6 +10,7 @@ from typing import BinaryIO, Final
 from respkv.backup.cut import ConsistentCut
 from respkv.backup.large_rows import LargeRows, large_among
 from respkv.backup.rows import Block
+from respkv.config.change_streams import streams_in
 from respkv.databases import linearizable_prefix, prefix_for, prefix_of, shown
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.kinds.strings import dump_string
@@ -37,11 +38,14 @@ class Entries:
         """The keys that have concurrent values (siblings), of which only the newest was exported."""
         self.with_hidden_types: list[bytes] = []
         """The keys that concurrent writes gave several types, of which only the visible one was exported."""
+        self.change_streams: list[bytes] = []
+        """The change streams, which are not exported (see `copying.change_streams`)."""
 
 
 def entries_of(cut: ConsistentCut, scratch: BinaryIO | None = None) -> Iterator[Entries]:
     """Yield the keys of all databases, one database after the other. Without a scratch file, memory is used."""
     ring, large = cut.ring, cut.large_rows(BytesIO() if scratch is None else scratch)
+    streams = streams_in(cut.config.settings)
     for partition, block in cut.blocks(large):
         database = ring.layout.database(partition)
         is_linearizable = database in ring.linearizable
@@ -50,8 +54,8 @@ def entries_of(cut: ConsistentCut, scratch: BinaryIO | None = None) -> Iterator[
             linearizable_prefix(group) if is_linearizable else prefix_for(database, is_distributed=ring.is_distributed)
         )
         entries = Entries(partition, database)
-        left = _add_block(entries, block, prefix=prefix, now_ms=cut.wall_ms)
-        if entries.count or entries.with_hidden_types:
+        left = _add_block(entries, block, prefix=prefix, streams=streams, now_ms=cut.wall_ms)
+        if entries.count or entries.with_hidden_types or entries.change_streams:
             yield entries
         for key, record in left:
             entries = Entries(partition, database)
@@ -60,7 +64,9 @@ def entries_of(cut: ConsistentCut, scratch: BinaryIO | None = None) -> Iterator[
                 yield entries
 
 
-def _add_block(entries: Entries, block: Block, *, prefix: bytes, now_ms: int) -> list[tuple[bytes, bytes]]:
+def _add_block(
+    entries: Entries, block: Block, *, prefix: bytes, streams: set[tuple[int, bytes]], now_ms: int
+) -> list[tuple[bytes, bytes]]:
     """Add the ordinary keys. Returns the keys and the records of those that have to be dumped in steps."""
     names, large_indexes = block[0], set(large_among(block[1]))
     found: list[bytes] = []
@@ -70,6 +76,9 @@ def _add_block(entries: Entries, block: Block, *, prefix: bytes, now_ms: int) ->
         if not records.is_visible(record, now_ms) or prefix_of(stored) != prefix:
             continue
         key = shown(stored)
+        if streams and (entries.database, key) in streams and records.kind_of(record) == records.STREAM:
+            entries.change_streams.append(key)
+            continue
         body = None if index in large_indexes else _dumped(entries, key, record, now_ms=now_ms)
         if body is None:
             left.append((key, record))

@@ -85,7 +85,7 @@ def _inode_of(path: Path) -> int | None:
 
 def report(tally: Tally, place: str, *notes: str) -> int:
     """Print how many keys were copied and what was not, and return the exit code."""
-    return report_failures(tally, tally.summary(place), *notes)
+    return report_failures(tally, tally.summary(place), *tally.remarks(), *notes)
 
 
 def report_failures(tally: Tally, *headings: str) -> int:

@@ -208,7 +208,7 @@ def _choose_targets(source: Address, nodes: list[RedisNode], tally: Tally, *, in
     """Return, for each database of the source that is copied, the one that gets its keys."""
     if "db" in source.options:
         return {source.options["db"]: into or 0}
-    counts = find_databases(nodes, TERMINAL)
+    counts = find_databases(nodes, TERMINAL, tally)
     if counts is None:
         tally.fail(
             b"keys of other databases, if any", "neither INFO nor SELECT tells of them. Name the database in the URL"

@@ -133,7 +133,7 @@ def _restore_moment(
 
     def prepare(counts: dict[int, int]) -> None:
         heading = f"restoring {moment} into these databases: {show_databases(counts) or 'none, as all were empty'}"
-        say("\n".join([heading, *moment.remarks(), *saved.failures(), going_back.FENCING]))
+        say("\n".join([heading, *moment.remarks(), *saved.remarks(), *saved.failures(), going_back.FENCING]))
         doomed = [] if may_replace else going_back.ask(target, None if is_whole else counts, is_confirmed=is_confirmed)
         outcome.text = going_back.half_done(moment)
         for node in doomed:

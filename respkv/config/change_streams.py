@@ -13,6 +13,9 @@ from respkv.databases import DATABASES
 HOME: Final = "change-stream-database"
 DIRECTIVES: Final = (HOME, "change-stream-size", *(each.name for each in Databases.change_stream.each))
 PATTERN_BYTES_MAX: Final = 1024
+CHANGED: Final = b"changed"
+RESCAN: Final = b"rescan"
+"""The values that the fields of an entry can have."""
 _WILDCARD: Final = re.compile(rb"[*?[\\]")
 
 
@@ -36,6 +39,12 @@ def patterns_in(settings: Settings) -> dict[int, bytes]:
     """Return the pattern of each database that has a change stream."""
     texts = {each: settings.of_database(Databases.change_stream, each) for each in range(DATABASES)}
     return {each: text.encode("utf-8", "surrogateescape") for each, text in texts.items() if text}
+
+
+def streams_in(directives: Mapping[str, str]) -> set[tuple[int, bytes]]:
+    """Return the database and the name of each stream, given directives as CONFIG GET shows them."""
+    home = int(directives.get(HOME) or Settings().change_stream_database)
+    return {(home, stream_key(each.database)) for each in Databases.change_stream.each if directives.get(each.name)}
 
 
 def literal_prefix(pattern: bytes) -> bytes:

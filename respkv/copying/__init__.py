@@ -27,6 +27,7 @@ Writing into the target of an export, which then takes the place of the cluster 
 `export_drafts`    keeps the old value of a large key until the new one is complete
 
 For all of them:
+`change_streams`   recognizes the change streams of a cluster, which are neither copied nor overwritten
 `reporter`         shows messages and progress, in the way that the caller chooses
 `tally`            counts what was copied, and names what was not
 `interruptions`    lets work clean up before a signal ends the process

@@ -13,7 +13,9 @@ from respkv import formats
 from respkv.client.connection import explained
 from respkv.client.redis_node import REPEATED, RedisNode, is_unknown
 from respkv.config.database_directives import AVAILABLE, LINEARIZABLE
+from respkv.copying.change_streams import streams_among
 from respkv.copying.reporter import Reporter
+from respkv.copying.tally import Tally
 from respkv.databases import DATABASES
 from respkv.errors import RefusedError
 
@@ -35,14 +37,22 @@ class _Status(msgspec.Struct):
     databases: list[_Database] = []
 
 
-def find_databases(nodes: Iterable[RedisNode], reporter: Reporter) -> dict[int, int] | None:
-    """Return the number of keys in each database that has some, or None if the servers do not tell."""
+def find_databases(nodes: Iterable[RedisNode], reporter: Reporter, tally: Tally | None = None) -> dict[int, int] | None:
+    """Return the number of keys in each database that has some, or None if the servers do not tell.
+
+    Change streams are not counted, but noted in `tally`.
+    """
     counts: Counter[int] = Counter()
     for node in nodes:
         found = databases_of(node, warn=reporter.complain)
         if found is None:
             return None
-        counts += Counter(found)
+        for number in +Counter(found):
+            streams = streams_among(node, database=number)
+            found[number] -= len(streams)
+            if tally is not None:
+                tally.skip_streams(streams)
+        counts += +Counter(found)
     return dict(sorted(counts.items()))
 
 

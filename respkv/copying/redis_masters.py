@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from functools import partial
 from itertools import groupby
 from typing import Any, Final, NamedTuple
 
@@ -19,6 +20,7 @@ from redis.exceptions import NoPermissionError
 
 from respkv.client.connection import UnreachableError, pairs_of
 from respkv.client.redis_node import RedisNode
+from respkv.copying.change_streams import streams_among
 from respkv.copying.redis_source import AnyItem, KeyReader
 from respkv.copying.tally import Tally
 from respkv.errors import RefusedError
@@ -98,13 +100,15 @@ class Masters:
         return owners, {slot: node for node, claim in claims for slot in claim.arriving}
 
     def count(self) -> int:
-        return sum(int(node.demand(b"DBSIZE")) for node in self.nodes)
+        """Return the number of keys, without change streams."""
+        streams = streams_among(self.nodes[0])
+        return max(sum(int(node.demand(b"DBSIZE")) for node in self.nodes) - len(streams), 0)
 
     def read(self, match: str | None, tally: Tally, *, expiry: bytes, bitmaps: bytes = b"") -> Iterator[list[AnyItem]]:
-        """Yield all keys in batches. If some may be missing, the tally says so afterwards."""
+        """Yield all keys but change streams, in batches. If some may be missing, the tally says so afterwards."""
         for node in self.nodes:
             yield from KeyReader(node, tally, expiry=expiry, bitmaps=bitmaps).read(
-                match, self._claims[node].owned if self._claims else None
+                match, self._claims[node].owned if self._claims else None, find_streams=partial(streams_among, node)
             )
         for node, claim in self._claims.items():
             if claim.arriving:

@@ -22,6 +22,7 @@ from respkv.client.connection import refusal_of
 from respkv.client.redis_node import Command, RedisNode, is_unknown
 from respkv.config.settings import Settings
 from respkv.copying import large_keys
+from respkv.copying.change_streams import NAME_IS_TAKEN, is_copy_of_stream, reserved_among
 from respkv.copying.large_keys import CELL_WORK, COMMAND_WORK, TOO_LONG, LargeKeys, NotOfferedError, is_not_offered
 from respkv.copying.redis_indexes import write_index
 from respkv.copying.redis_source import AnyItem, Item, Large, LeftOutError, LongItem
@@ -79,6 +80,9 @@ class Writer:
         batch: list[Item] = []
         batch_work = 0
         for item in items:
+            if reserved_among(self._cluster, [item.key]):
+                self._note_reserved(item)
+                continue
             try:
                 if isinstance(item, Large):
                     self._tally.count += self._large.write_scanned(item)
@@ -99,6 +103,12 @@ class Writer:
             batch.append(item)
             batch_work += work
         self._restore(batch)
+
+    def _note_reserved(self, item: AnyItem) -> None:
+        if is_copy_of_stream(item):
+            self._tally.skip_streams([item.key])
+        else:
+            self._tally.fail(item.key, NAME_IS_TAKEN)
 
     def write_library(self, source: bytes) -> bool:
         """Load a library of functions, and return whether the cluster has accepted it."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from respkv.client.units import show_duration
@@ -36,6 +36,14 @@ class Tally:
         self._names: defaultdict[str, list[bytes]] = defaultdict(list)
         """The number of failures and the names of the failed keys, by reason."""
         self._surplus_sides: dict[str, str] = {}
+        self._streams: set[bytes] = set()
+
+    def skip_streams(self, keys: Iterable[bytes]) -> None:
+        """Note change streams that were left out. That is no failure."""
+        self._streams.update(keys)
+
+    def remarks(self) -> list[str]:
+        return [show_skipped_stream(key) for key in sorted(self._streams)]
 
     def enter(self, database: int) -> None:
         """Mention this database of the source in the failures that follow, unless it is database 0."""
@@ -85,6 +93,10 @@ class Tally:
         for reason, names in self._names.items():
             heading = f"only in {self._surplus_sides[reason]}" if reason in self._surplus_sides else f"not {self._verb}"
             yield f"{heading}: {show_keys(names, self._counts[reason])}: {printable(reason)}"
+
+
+def show_skipped_stream(key: bytes) -> str:
+    return f"skipped the change stream {_show_key(key)}, because each cluster keeps its own"
 
 
 def _show_key(key: bytes) -> str:

@@ -22,13 +22,15 @@ from respkv.client.connection import UnreachableError, explained, refusal_of
 from respkv.client.redis_node import RedisNode
 from respkv.cluster.detector import BEAT_MIN_S, SLACK_MAX_S
 from respkv.commands.cluster.reports import Status
+from respkv.copying.change_streams import streams_among
 from respkv.copying.follow.changes import Backlog
 from respkv.copying.follow.equality import EXPIRY_SLACK_MS
-from respkv.copying.follow.source import LiveSource, Selection
+from respkv.copying.follow.source import LiveSource, Places, Selection
 from respkv.copying.redis_databases import databases_of
 from respkv.copying.redis_masters import Masters
 from respkv.copying.redis_source import scan_names
 from respkv.copying.reporter import Reporter
+from respkv.copying.tally import show_skipped_stream
 from respkv.errors import RefusedError
 
 SUSPECT_BEATS: Final = 10
@@ -67,6 +69,8 @@ class LiveCluster(LiveSource):
         self._database, self._reporter = database, reporter
         self._id = node.info().get("respkv_cluster_id")
         self._status: Status | None = None
+        self._streams: dict[int, set[bytes]] = {}
+        """The change streams of each database, as of the last count."""
         self._counted: deque[tuple[float, Counter[int]]] = deque()
         """The recent numbers of keys, each with its time. The oldest is from before `EXPIRY_SLACK_MS`."""
 
@@ -82,8 +86,12 @@ class LiveCluster(LiveSource):
         self._note_changes(self._status or status, status)
         self._status, self.why_unsettled = status, why_unsettled(status)
         listed = {each.number for each in status.databases if each.keys and self._database in {None, each.number}}
-        if is_ending or not self._counted or listed - self.counts().keys():
+        if is_ending or not self._counted or any(map(self._may_have_keys, listed - self.counts().keys())):
             self._count(listed)
+
+    def _may_have_keys(self, database: int) -> bool:
+        """Return False if a database still has only change streams, which saves counting all the others."""
+        return not self._streams.get(database) or bool(Masters(self._connection(self._first, database)).count())
 
     def _note_changes(self, before: Status, after: Status) -> None:
         was_down, down = (
@@ -121,6 +129,12 @@ class LiveCluster(LiveSource):
                 f"database {min(hidden)} has keys, but the directive `databases` of {self._first.address} hides it. "
                 "Remove that line, or use another node"
             )
+        for database in [each for each, count in counts.items() if count or each == self._database]:
+            streams = streams_among(self._first, database=database)
+            for key in sorted(streams - self._streams.get(database, set())):
+                self._reporter.say(show_skipped_stream(key))
+            self._streams[database] = streams
+            counts[database] -= len(streams)
         # With `scan-scope primary`, each node only counts its part of database 0.
         number = self._database or 0
         counts[number] = Masters(self._connection(self._first, number)).count()
@@ -149,6 +163,16 @@ class LiveCluster(LiveSource):
         """Keys expire a little later in the target, so it may have as many as the cluster had a moment ago."""
         now = Masters(self._connection(self._first, database)).count()
         return now, max(now, *(counts[database] for _, counts in self._counted))
+
+    def locate(self, database: int, names: list[bytes]) -> Places:
+        """A change stream counts as absent."""
+        places = super().locate(database, names)
+        node = self._connection(self._first, database)
+        for key in streams_among(node, [*places.present.get(node, ()), *places.refused]):
+            if places.refused.pop(key, None) is None:
+                places.present[node].remove(key)
+            places.absent.append(key)
+        return places
 
     def scan(self, database: int) -> Iterator[list[bytes]]:
         masters = Masters(self._connection(self._first, database))

@@ -338,7 +338,7 @@ class Follower:
         found: dict[int, str] = {}
         for number, mirror in self.mirrors.items() if self._plan.selection.is_everything else ():
             least, count = self._target.count_range(mirror.target.database)
-            source_least, source_count = self.source.count_range(number)
+            source_least, source_count = (each - len(mirror.skipped) for each in self.source.count_range(number))
             if not mirror.failed and (count < source_least or source_count < least):
                 found[number] = f"the source counts {source_count} keys, and {self._cluster.called} {count}"
         return found

@@ -12,6 +12,7 @@ from redis.exceptions import NoPermissionError
 
 from respkv.client.connection import refusal_of
 from respkv.client.redis_node import Command, RedisNode, batched, is_unknown
+from respkv.copying.change_streams import NAME_IS_TAKEN, ends_with_changes, reserved_among, scan_without_streams
 from respkv.copying.export_drafts import WRITE_AGAIN
 from respkv.copying.export_writer import RedisWriter, writer_for
 from respkv.copying.follow import equality
@@ -26,10 +27,9 @@ from respkv.copying.redis_source import (
     LeftOutError,
     LongItem,
     expiry_of,
-    scan_names,
 )
 from respkv.copying.reporter import Reporter
-from respkv.copying.tally import Tally
+from respkv.copying.tally import Tally, show_skipped_stream
 from respkv.datatypes.dumps import rereading_for, restored
 from respkv.datatypes.kinds.strings import STRING_KIND
 from respkv.datatypes.kinds.table import KINDS
@@ -66,7 +66,7 @@ class Mirror:
         self, source: LiveSource, database: int, target: RedisNode, selection: Selection, *, reporter: Reporter
     ) -> None:
         self.database, self.target = database, target
-        self._source, self._selection = source, selection
+        self._source, self._selection, self._reporter = source, selection, reporter
         self._unread, self._unwritten = _Failures(), _Failures()
         self._reader_of = lru_cache(READERS_MAX)(
             partial(KeyReader, tally=self._unread, expiry=b"PTTL", is_followed=True, bitmaps=selection.bitmaps)
@@ -74,6 +74,8 @@ class Mirror:
         self._writer = writer_for(target, self._unwritten, reporter)
         self.failed: dict[bytes, str] = {}
         """The keys whose last copy has failed, with the reason."""
+        self.skipped: set[bytes] = set()
+        """The source's copies of change streams, in whose place the target has its own."""
         self.rounded: bytes | None = None
         """One of the JSON documents whose decimals the target has rounded."""
         self.streams: set[bytes] = set()
@@ -83,7 +85,25 @@ class Mirror:
         self.failed[name] = reason
 
     def scan_cluster(self) -> Iterator[list[bytes]]:
-        return map(self._selection.of_cluster, scan_names(self.target, self._selection.pattern_in_cluster))
+        return map(self._selection.of_cluster, scan_without_streams(self.target, self._selection.pattern_in_cluster))
+
+    def _locate(self, names: list[bytes]) -> Places:
+        """Find keys in the source. Those that would replace a change stream of the target are skipped or refused."""
+        prefix = self._selection.prefix
+        reserved = [key[len(prefix) :] for key in reserved_among(self.target, [prefix + name for name in names])]
+        known, self.skipped = self.skipped, self.skipped.difference(names)
+        places = self._source.locate(self.database, names)
+        for name in reserved:
+            places.absent = [each for each in places.absent if each != name]
+            for node in [node for node, present in places.present.items() if name in present]:
+                places.present[node].remove(name)
+                if ends_with_changes(node, name):
+                    self.skipped.add(name)
+                else:
+                    places.refused[name] = NAME_IS_TAKEN
+        for name in self.skipped - known:
+            self._reporter.say(show_skipped_stream(name))
+        return places
 
     # --- copying
 
@@ -97,7 +117,7 @@ class Mirror:
         return written | self._copy(again) if again else written
 
     def _copy(self, names: list[bytes]) -> dict[bytes, float]:
-        places, prefix = self._source.locate(self.database, names), self._selection.prefix
+        places, prefix = self._locate(names), self._selection.prefix
         failed = dict(places.refused)
         written: dict[bytes, float] = {}
         self._unwritten.take()
@@ -157,7 +177,7 @@ class Mirror:
     def differing(self, names: list[bytes]) -> list[bytes]:
         """Return the keys that differ, or that cannot be read on one side."""
         began = time.monotonic()
-        places = self._source.locate(self.database, names)
+        places = self._locate(names)
         found = [*places.refused, *self._surplus(places.absent, began)]
         began = time.monotonic()
         for items in self._read(places):

@@ -16,11 +16,11 @@ from typing import Final
 from respkv.client.connection import refusal_of
 from respkv.client.redis_node import RedisNode
 from respkv.config.quoting import printable
+from respkv.copying.change_streams import scan_without_streams
 from respkv.copying.follow.follower import Follower, Plan
 from respkv.copying.redis_databases import databases_with_keys
 from respkv.copying.redis_indexes import Indexes, shown_index
 from respkv.copying.redis_libraries import Libraries
-from respkv.copying.redis_source import scan_names
 from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally, show_keys
 from respkv.errors import RefusedError
@@ -110,7 +110,7 @@ class Rest:
 
     def _check_database(self, number: int, tally: Tally) -> None:
         database, shown = self._cluster.in_database(number), b"the keys of database %d" % number
-        batches = filter(None, scan_names(database, self._plan.selection.pattern_in_cluster))
+        batches = filter(None, scan_without_streams(database, self._plan.selection.pattern_in_cluster))
         deleted_count = 0
         for names in batches:
             if not self._plan.may_replace_all:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from respkv.client.connection import Address
 from respkv.client.redis_node import RedisNode
+from respkv.copying.change_streams import streams_among
 from respkv.copying.export_target import Target
 from respkv.copying.follow.changes import Backlog, Listener
 from respkv.copying.follow.source import LiveSource, Selection
@@ -66,7 +67,8 @@ class WatchedCluster:
         return set()
 
     def count_range(self, database: int) -> tuple[int, int]:
-        count = self._cluster.in_database(database).demand(b"DBSIZE")
+        selected = self._cluster.in_database(database)
+        count = selected.demand(b"DBSIZE") - len(streams_among(selected))
         return count, count
 
 

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Final
 
 from respkv.background.local_node import LocalNode
-from respkv.config.change_streams import stream_key
+from respkv.config.change_streams import CHANGED, RESCAN, stream_key
 from respkv.databases import DATABASES, linearizable_prefix
 from respkv.errors import ClientError, PeerProtocolError, as_text
 from respkv.leader.internal_names import CHANGES
@@ -33,8 +33,6 @@ for each database whose stream lacks them."""
 WINDOW_S: Final = 0.05
 WINDOW_BYTES_MAX: Final = 1 << 20
 """After reports of this size, the next one begins a new window. That bounds the size of a write."""
-_CHANGED: Final = b"changed"
-_RESCAN: Final = b"rescan"
 
 
 class _Window:
@@ -74,9 +72,9 @@ class ChangeCollector:
             self._local.operations.start(self._append(window))
         window.requests.append((request, Changes(names=names, rescans=list(patterns))))
         for database, pattern in patterns.items():
-            window.add(database, _RESCAN, [pattern])
+            window.add(database, RESCAN, [pattern])
         for database, changed in names.items():
-            window.add(database, _CHANGED, changed)
+            window.add(database, CHANGED, changed)
 
     def _append(self, window: _Window) -> Steps:
         local, settings = self._local, self._local.cluster.settings

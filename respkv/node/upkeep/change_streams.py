@@ -20,7 +20,7 @@ from collections.abc import Callable, Generator
 from typing import Any, Final
 
 from respkv.background.local_node import LocalNode
-from respkv.config.change_streams import literal_prefix, patterns_in
+from respkv.config.change_streams import literal_prefix, patterns_in, stream_key
 from respkv.config.memory import backlog_bytes_max
 from respkv.config.shared_config import flush_stamps_in
 from respkv.coordinator.routes import Route
@@ -264,6 +264,8 @@ class ChangeStreams:
         has_work = self.backlog.is_waiting() or self.backlog.sent is not None
         return self._local.turn.now - self._failing_since if self._failing_since is not None and has_work else 0.0
 
+    # INFO change_stream_database: The database that holds the change streams.
+    # INFO change_stream_keys: The names of the configured change streams, separated by commas.
     # INFO change_stream_backlog_names: Names of changed keys that this node has not reported to their streams yet.
     # INFO change_stream_backlog_bytes: Memory of the names that are not reported yet.
     # INFO change_stream_backlog_age_ms: The age of the oldest change that is not reported yet. An upper bound.
@@ -275,6 +277,8 @@ class ChangeStreams:
         """Return the fields for INFO."""
         backlog = self.backlog
         return {
+            "change_stream_database": self._local.cluster.settings.change_stream_database,
+            "change_stream_keys": ",".join([stream_key(each).decode() for each in self._patterns]),
             "change_stream_backlog_names": backlog.names_count(),
             "change_stream_backlog_bytes": backlog.size_bytes,
             "change_stream_backlog_age_ms": round(1000 * backlog.age_s(self._local.turn.now)),

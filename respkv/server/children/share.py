@@ -14,7 +14,7 @@ import msgspec
 
 from respkv.backup.replay import Place, find_place
 from respkv.backup.share_file import build_share
-from respkv.config import shared_config
+from respkv.config import change_streams, shared_config
 from respkv.errors import DamageError, RespkvError
 from respkv.server.children.child import begin_child
 from respkv.storage.disk.log_recovery import LogRecovery
@@ -40,10 +40,10 @@ def _read_log(folder: Path) -> Iterator[tuple[int, bytes]]:
 
 
 def _without_secrets(place: Place) -> Place:
-    """Remove the users, and all directives but the quorums, because a client will read this share."""
+    """Remove the users, and the directives that a backup does not need, because a client will read this share."""
     config = shared_config.decode(place.state.config)
     # A config whose quorums exceed its N is invalid.
-    kept = (*shared_config.RULE, "replication-factor")
-    quorums = {name: text for name, text in config.settings.items() if name in kept}
-    left = shared_config.encode(msgspec.structs.replace(config, settings=quorums, users={}))
+    kept = (*shared_config.RULE, "replication-factor", *change_streams.DIRECTIVES)
+    needed = {name: text for name, text in config.settings.items() if name in kept}
+    left = shared_config.encode(msgspec.structs.replace(config, settings=needed, users={}))
     return place._replace(state=msgspec.structs.replace(place.state, config=left))
