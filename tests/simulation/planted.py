@@ -612,6 +612,8 @@ SCENES: dict[str, Callable[[], None]] = {
     "no note after a freeze": streamed.test_names_survive_a_freeze_and_a_crash_during_an_outage,
     "note lacks its own turn": streamed.test_a_note_has_the_names_of_its_own_turn,
     "full backlog drops names": streamed.test_a_full_backlog_becomes_a_rescan,
+    "no rescan after a start from a copy": streamed.test_adopted_snapshots_cause_one_round_of_rescans,
+    "no rescan after a recovery": streamed.test_a_recovery_causes_a_rescan,
     "joining node reports its copies": streamed.test_a_join_names_no_key,
     "any database may hold the streams": streamed.test_the_database_of_the_streams_stays_linearizable_and_unwatched,
     "sender stops after an exception": streamed.test_the_sender_starts_again_after_an_exception,

@@ -123,6 +123,40 @@ def test_a_full_backlog_becomes_a_rescan() -> None:
 
 
 @pytest.mark.slow
+def test_adopted_snapshots_cause_one_round_of_rescans() -> None:
+    scene = Streamed(nodes=3)
+    snapshots = [process.disk.copy() for process in scene.world.processes]
+    assert scene.ask(0, "SET k lost") == [b"OK"]
+    assert set(scene.news()) == {"k changed"}
+    for process, snapshot in zip(scene.world.processes, snapshots, strict=True):
+        process.kill()
+        process.disk.put_back(snapshot, is_snapshot=True)
+        process.adopt("token")
+    for expected in ({"k* rescan"}, set()):
+        for process in scene.world.processes:
+            process.start()
+        scene.wait_for_rest()
+        scene.run(3.0)
+        assert scene.ask(0, "GET k") == [None]
+        assert set(scene.news()) == expected
+        for process in scene.world.processes:
+            process.kill()
+
+
+@pytest.mark.slow
+def test_a_recovery_causes_a_rescan() -> None:
+    scene = Apart()
+    scene.write(scene.keys[0])
+    assert scene.news() == [f"{scene.keys[0]} changed"]
+    lost = scene.process(scene.owner)
+    lost.kill()
+    scene.wait_until(lambda: scene.ask(scene.home, f"RESPKV RECOVER WITHOUT {lost.me}") == [b"OK"])
+    scene.run(3.0)
+    assert scene.ask(scene.home, f"GET {scene.keys[0]}") == [None]
+    assert scene.news() == ["k* rescan"]
+
+
+@pytest.mark.slow
 def test_a_join_names_no_key() -> None:
     scene = Streamed(nodes=3, newcomers=1)
     assert scene.ask(0, *(f"SET k{number} v" for number in range(20))) == [b"OK"] * 20

@@ -12,6 +12,8 @@ a note is written at the end of a turn, when the store has published its changes
 Rule 4: Each freeze is followed by a note, because it lets the earlier log be deleted.
 Rule 5: A flush or a new pattern causes a rescan. The note has the last of both, so a crash cannot hide them. A node
 without a note has lost its log, and takes every pattern for a new one.
+Rule 6: A start from a copied directory causes a rescan, and so does `respkv recover`. Both can take back keys and
+entries that consumers have read, without any write.
 """
 
 from __future__ import annotations
@@ -29,6 +31,7 @@ from respkv.errors import as_text
 from respkv.moments.notes import BacklogNote, Changes, backlog_note
 from respkv.node.upkeep.backlog import Backlog
 from respkv.node.upkeep.change_collector import REPORT
+from respkv.placement.next_ring import RECOVERY_LEAP
 from respkv.resp.glob import matches
 from respkv.resp.writer import OK
 from respkv.storage.changes import Change
@@ -79,6 +82,7 @@ class ChangeStreams:
         self._flush_stamps_at_start = flush_stamps_in(local.cluster.config)
         self._watches = _watches_of(note.patterns)
         self._was_holder = local.me in local.cluster.ring.holders
+        self._epoch = local.cluster.ring.epoch
         self._has_counted = self._was_holder and bool(note.patterns)
         """Whether this directory may have answered reads while a stream was on."""
         self._is_sending = False
@@ -113,12 +117,29 @@ class ChangeStreams:
                     self.backlog.rescan(database, local.turn.now)
             self._patterns, self._flush_stamps, self._watches = patterns, stamps, _watches_of(patterns)
             self.must_note = True
+        if self._has_recovered():
+            self._rescan_all()
+        self._epoch = local.cluster.ring.epoch
         self._was_holder = local.me in local.cluster.ring.holders
         self._has_counted = self._has_counted or (self._has_served() and not local.replica.rebuilding)
         if bool(patterns) != self.is_on:
             self.is_on = bool(patterns)
             (local.store.feed.add if patterns else local.store.feed.remove)(self)
         self._start()
+
+    def _has_recovered(self) -> bool:
+        return self._was_holder and self._local.cluster.ring.epoch >= self._epoch + RECOVERY_LEAP
+
+    def note_copy(self) -> None:
+        """Note that this node has started from a copied or adopted directory."""
+        self._rescan_all()
+        self._start()
+
+    def _rescan_all(self) -> None:
+        """Apply rule 6."""
+        for database in self._patterns:
+            self.backlog.rescan(database, self._local.turn.now)
+            self.must_note = True
 
     def _needs_rescan(self, database: int, pattern: bytes, flush_stamp: bytes | None) -> bool:
         """Apply rule 5. A node that is only joining has nothing to report."""

@@ -120,6 +120,18 @@ def copies_reported() -> list[Patch]:
     return [(ChangeStreams, "on_changes", report_all)]
 
 
+@bug("no rescan after a start from a copy")
+def copy_unreported() -> list[Patch]:
+    """The node trusts the note in the copied log."""
+    return [(ChangeStreams, "note_copy", lambda _: None)]
+
+
+@bug("no rescan after a recovery")
+def recovery_unreported() -> list[Patch]:
+    """A recovery counts as an ordinary change of the ring."""
+    return [(ChangeStreams, "_has_recovered", lambda _: False)]
+
+
 @bug("any database may hold the streams")
 def any_home() -> list[Patch]:
     """Nothing checks that it is linearizable, and not watched itself."""
