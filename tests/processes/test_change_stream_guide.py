@@ -25,7 +25,8 @@ def consumer(folder: Path, port: int) -> Iterator[None]:
     """Run the guide's program, and kill it at the end."""
     blocks = BLOCK.finditer((ROOT / "docs/change-streams.md").read_text())
     (program,) = [block["body"] for block in blocks if block["language"] == "python"]
-    with subprocess.Popen([sys.executable, "-c", program.replace("7001", str(port))], cwd=folder) as process:
+    program = program.replace("7001", str(port)).replace("sleep(1)", "sleep(0.1)")
+    with subprocess.Popen([sys.executable, "-c", program], cwd=folder) as process:
         try:
             yield
         finally:
@@ -57,6 +58,16 @@ def test_the_consumer_of_the_guide_keeps_an_equal_copy(tmp_path: Path) -> None:
             data.delete("cart:1")
             data.set("cart:2", "changed")
             wait_for_copy({b"cart:2": b"changed"})
+            data.config_resetstat()
+            with streams.pipeline() as other_nodes:
+                for _ in range(15):
+                    other_nodes.xadd("changes:0", {"cart:*": "rescan"})
+                other_nodes.execute()
+            data.set("cart:9", "scanned")
+            wait_for_copy({b"cart:2": b"changed", b"cart:9": b"scanned"})
+            scans = data.info("commandstats")["cmdstat_scan"]["calls"]
+            list(data.scan_iter("cart:*", count=1000))
+            assert data.info("commandstats")["cmdstat_scan"]["calls"] == 2 * scans
             data.flushdb()
             wait_for_copy({})
 
