@@ -20,6 +20,7 @@ from respkv.databases import DATABASES
 
 INT_MAX = 2**31 - 1
 INT64_MAX = 2**63 - 1
+_CONTROL_CHARACTERS = (*map(chr, range(0x20)), "\x7f")
 RENAMES_MAX = 1000
 QUORUM_WORDS = ("one", "quorum", "all")
 USUAL_EVENTS = "g$lshzxetd"
@@ -447,7 +448,7 @@ def within(number: int, minimum: int, maximum: int) -> int:
 
 def refuse_control_characters(text: str) -> None:
     """Refuse text that would break a line of the log or of a file."""
-    if any(character < " " or character == "\x7f" for character in text):
+    if any(character in text for character in _CONTROL_CHARACTERS):
         raise InvalidArgumentError("argument must not contain control characters")
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import cProfile
+
 import msgspec
 import pytest
 
@@ -9,6 +11,8 @@ from respkv import formats
 from respkv.cli.status_warnings import change_stream_warnings
 from respkv.commands.cluster.reports import Status
 from respkv.config.change_streams import WatchedKeys
+from respkv.config.changes import WrongValueError, stage
+from respkv.config.settings import Settings
 from respkv.databases import linearizable_prefix
 from respkv.engine.users import User
 from respkv.node.clients.session import GET
@@ -48,6 +52,12 @@ def test_a_wrong_setting_is_refused_with_the_missing_step() -> None:
         0 CONFIG SET change-stream-database 14 -> OK
         """.replace("LONG", "x" * 1025),
     )
+
+
+def test_a_huge_pattern_is_refused_without_a_loop_over_its_characters() -> None:
+    with cProfile.Profile() as profile, pytest.raises(WrongValueError, match="at most 1024 bytes"):
+        stage(Settings(), [(b"db0-change-stream", b"x" * 1_000_000)])
+    assert sum(each.callcount for each in profile.getstats()) < 100_000
 
 
 @pytest.mark.slow
