@@ -21,7 +21,10 @@ from tests.simulation.scene import Scene
 from tests.support.harness import World
 from tests.support.script import ask, play, show
 
-KEY = "-NOPERM No permissions to access a key"
+KEY = (
+    "-NOPERM No permissions to access a key: this change stream needs read permission (%R~) in database 0 "
+    "for the pattern of db0-change-stream, or for * if that is unset"
+)
 READ = "XREADGROUP GROUP g c STREAMS changes:0 >"
 START = """
     0 SET cart:1 x | SET other x -> OK OK
