@@ -23,6 +23,7 @@ from typing import Any, Final
 import msgspec
 
 from respkv.backup.coverage import Coverage
+from respkv.config.change_streams import patterns_in, stream_key
 from respkv.moments.recorder import REGULAR_S
 from respkv.moments.taking import BASE_S, READ_BYTES_MAX, Moment
 from respkv.simulation import cut_promises
@@ -102,6 +103,8 @@ class Backups(Programs):
         if not world.scenario.backups and archive is None:
             return
         seen = {place: value for database in self._databases() for place, value in self._read_all(database)}
+        for database in patterns_in(world.settings):
+            seen.pop((STREAMS, stream_key(database)), None)  # A snapshot must not have the change streams.
         moment, began = archive.now() if archive else 0, world.schedule.now
         # The backup makes all logs reach beyond that moment.
         snapshots = [self.back_up(self.rng.choice(world.gateways()))]

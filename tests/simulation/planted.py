@@ -614,6 +614,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "full backlog drops names": streamed.test_a_full_backlog_becomes_a_rescan,
     "no rescan after a start from a copy": streamed.test_adopted_snapshots_cause_one_round_of_rescans,
     "no rescan after a recovery": streamed.test_a_recovery_causes_a_rescan,
+    "backup has the change streams": streamed.test_a_backup_lacks_the_stream_but_has_other_keys_of_its_name,
     "joining node reports its copies": streamed.test_a_join_names_no_key,
     "any database may hold the streams": streamed.test_the_database_of_the_streams_stays_linearizable_and_unwatched,
     "sender stops after an exception": streamed.test_the_sender_starts_again_after_an_exception,

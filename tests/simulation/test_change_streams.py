@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from respkv.simulation.backups import Backups
 from tests.simulation.scene import Scene, both_ways
 
 WATCHED = {"db15-consistency": "linearizable", "db0-change-stream": "k*"}
@@ -154,6 +155,16 @@ def test_a_recovery_causes_a_rescan() -> None:
     scene.run(3.0)
     assert scene.ask(scene.home, f"GET {scene.keys[0]}") == [None]
     assert scene.news() == ["k* rescan"]
+
+
+@pytest.mark.slow
+def test_a_backup_lacks_the_stream_but_has_other_keys_of_its_name() -> None:
+    scene = Streamed(nodes=1, directives={"db1-change-stream": "*"})
+    scene.ask(0, "SET k v", "XADD changes:0 * my own", "SELECT 15", "SET changes:1 text", "SELECT 0")
+    assert scene.news() == ["k changed"]
+    snapshot = Backups(scene.world).back_up(scene.process(0))
+    assert snapshot is not None
+    assert set(snapshot.values) == {(0, b"k"), (0, b"changes:0"), (15, b"changes:1")}
 
 
 @pytest.mark.slow

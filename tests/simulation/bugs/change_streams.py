@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from respkv.backup import export
 from respkv.config import change_streams as directives
 from respkv.moments.notes import BacklogNote, Changes, backlog_note
 from respkv.node.node import Node
@@ -130,6 +131,12 @@ def copy_unreported() -> list[Patch]:
 def recovery_unreported() -> list[Patch]:
     """A recovery counts as an ordinary change of the ring."""
     return [(ChangeStreams, "_has_recovered", lambda _: False)]
+
+
+@bug("backup has the change streams")
+def streams_saved() -> list[Patch]:
+    """They are saved like any other key, with their groups."""
+    return [(export, "streams_in", lambda _: set())]
 
 
 @bug("any database may hold the streams")
