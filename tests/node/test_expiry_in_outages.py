@@ -9,7 +9,7 @@ import pytest
 from respkv.datatypes.types import unexpired
 from respkv.storage.section_cache import STEPS_S_PER_TURN
 from tests.simulation.scene import Scene, both_ways
-from tests.simulation.test_change_streams import Streamed
+from tests.simulation.streamed import Streamed
 
 pytestmark = pytest.mark.slow
 
