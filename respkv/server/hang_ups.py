@@ -31,7 +31,8 @@ def read_hang_up(client_id: int, connection: socket.socket, *, was_reset: bool) 
     has_alert = isinstance(connection, TlsSocket) and connection.has_close_notify
     active_ago_s = math.inf if has_alert else received_ms / 1000
     if was_reset or connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == errno.ECONNRESET:
-        # The kernel does not keep the time of a reset.
+        # The kernel does not keep the time of a reset. It may answer a reply to a client that closed long before.
+        active_ago_s = min(active_ago_s, replied_ms / 1000)
         return ClientHungUp(client_id, active_ago_s=active_ago_s, closed_ago_s=0.0, is_exact=False)
     # The FIN is the last acknowledgement, unless a half-closed client has received replies since.
     if state == _CLOSE_WAIT:

@@ -31,3 +31,17 @@ def test_a_later_reply_does_not_move_the_hang_up(has_waited):
         hang_up = read_hang_up(1, connection, was_reset=False)
     assert (hang_up.active_ago_s - hang_up.closed_ago_s > 0.9 * WAIT_S) == has_waited
     assert hang_up.is_exact
+
+
+@pytest.mark.slow
+def test_a_client_whose_close_is_stuck_behind_its_pipeline_has_not_waited():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        client = socket.create_connection(listener.getsockname())
+        connection, _ = listener.accept()
+    with connection:
+        client.send(bytes(16 << 20), socket.MSG_DONTWAIT)
+        client.close()
+        time.sleep(5 * WAIT_S)
+        connection.sendall(b"+OK\r\n")
+        hang_up = read_hang_up(1, connection, was_reset=True)
+    assert hang_up.active_ago_s < 2 * WAIT_S
