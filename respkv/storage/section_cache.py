@@ -38,6 +38,7 @@ STEPS_S_PER_TURN: Final = 0.01
 SEARCH_S_PER_TURN: Final = 3.0
 """How long the searches of lists that do not fit in memory may stall the node in one turn. They share this time,
 because a transaction or a script can have any number of them."""
+FREED_PER_TURN: Final = 500
 ROOM_BYTES_MIN: Final = 1 << 20
 """Changed sections never shrink the cache below this size. Otherwise a command would reread the same units."""
 
@@ -56,6 +57,7 @@ class SectionCache(Account):
     __slots__ = (
         "_copied_bytes",
         "_has_step",
+        "_leaving",
         "_on_failure",
         "_read",
         "_read_s",
@@ -81,6 +83,8 @@ class SectionCache(Account):
         self._written: OrderedDict[Unit, None] = OrderedDict()
         """The units that may be unloaded, in the order in which the hand of the CLOCK algorithm meets them."""
         self._writing: list[Unit] = []
+        self._leaving: list[Unit] = []
+        """Units that were replaced while a freeze wrote them. There can be too many to free them in one turn."""
         self.bytes_max = 0
         """Above this size, a read unloads other units at once. So even a command that walks all sections fits."""
         self._reads_count = 0
@@ -166,6 +170,8 @@ class SectionCache(Account):
         self.searched_s = self._steps_end_at = 0.0
         self._has_step, self._copied_bytes = False, 0
         self.is_behind = self.is_spent = is_behind
+        if self._leaving:
+            self._free_some()
 
     def keep(self, unit: Unit) -> None:
         is_new = not unit.counted_bytes
@@ -209,13 +215,18 @@ class SectionCache(Account):
         """Note that the freeze has ended, so the units that it wrote may be unloaded (rule 2)."""
         for unit in self._writing:
             if unit.is_dropped:
-                self._leave(unit)
+                self._leaving.append(unit)
             else:
                 # Being written does not count as a use. Otherwise a backlog of writes would displace the sections that
                 # commands read.
                 unit.is_used = False
                 self._written[unit] = None
         self._writing = []
+        self._free_some()
+
+    def _free_some(self) -> None:
+        for _ in range(min(len(self._leaving), FREED_PER_TURN)):
+            self._leave(self._leaving.pop())
 
     def unload(self, size: int) -> int:
         """Unload units that were not used recently, until `size` bytes are freed. Returns how many bytes were freed."""

@@ -16,7 +16,9 @@ from respkv.datatypes.types.deadlines import deadlines_of
 from respkv.versions.records import FOREVER, TYPE_AT, elements_due_ms
 
 LOOK_S: Final = 1.0
-CHECKED_PER_LOOK: Final = 5000
+CHECKED_PER_LOOK: Final = 2000
+UNLOADED_BYTES_MAX: Final = 8 << 20
+"""Both limits keep a tick short."""
 
 
 class _Expired(NamedTuple):
@@ -49,6 +51,8 @@ class OverdueElements:
         self._keys: OrderedDict[bytes, _Expired] = OrderedDict()
         """The key that was checked last is at the end."""
         self._count = self._size_bytes = 0
+        self._last_count = 0
+        """The number of elements at the last tick."""
         self._look_at = 0.0
 
     def note(self, partition: int, key: bytes, wall_ms: int) -> int:
@@ -84,7 +88,12 @@ class OverdueElements:
             partition = store.partition(key)
             record = store.held(partition, key) if key in store.key_counts.volatile[partition] else b""
             self._replace(key, expired if elements_due_ms(record) <= expired.last_ms else _NONE)
-        if self._size_bytes > settings.max_dead_keys_size and not settings.maxmemory:
+        # A removal that is under way would have to read the sections again.
+        is_waiting = (
+            self._count >= self._last_count > 0 and not self._local.live.usable() >= self._local.cluster.members
+        )
+        self._last_count = self._count
+        if is_waiting and self._size_bytes > settings.max_dead_keys_size and not settings.maxmemory:
             self._unload(settings.max_dead_keys_size)
 
     def _unload(self, bytes_max: int) -> None:
@@ -94,7 +103,9 @@ class OverdueElements:
             self._want_pages()
             return
         living_bytes = sum([elements.measured_size(key) for key in elements.stored.roots]) - self._size_bytes
-        elements.cache.unload(elements.cache.used_bytes - max(living_bytes, 0) - bytes_max // 2)
+        excess_bytes = elements.cache.used_bytes - max(living_bytes, 0) - bytes_max // 2
+        if elements.cache.unload(min(excess_bytes, UNLOADED_BYTES_MAX)) >= UNLOADED_BYTES_MAX:
+            self._look_at = self._local.turn.now + LOOK_S / 10
         if elements.unstored_bytes > bytes_max // 2 and self._store.frozen is None:
             self._freeze_soon()
 
