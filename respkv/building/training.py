@@ -99,6 +99,7 @@ SEEDS = (
 """The features of each seed. Seeds reach what commands alone do not: repair, disks and faults."""
 STOCK = 300
 """So many keys are written before a node joins, and so many elements to each large collection."""
+IDLE_S = 16
 PATIENCE_S = 60.0
 UNSIMULATED = {
     "server/sockets": "serve take post post_from_thread",
@@ -136,7 +137,7 @@ class Cluster:
             raise TrainingError(obstacle)
 
     def _rest(self) -> None:
-        self._world.schedule.run_until(self._world.schedule.now + 2.5)
+        self.idle(2.5)
         self._wait(self._world.unrest, 0.25)
 
     def run(self, load: str, rounds: int = ROUNDS) -> None:
@@ -177,6 +178,15 @@ class Cluster:
         finally:
             runs.LONG_CELLS_MIN = cells_min
 
+    def fill_idle_set(self) -> None:
+        """Leave a set unused until its sections are packed, and most of its members are about to expire."""
+        members = " ".join(f"#-{number}" for number in range(STOCK))
+        self.run(f"SADD idle stays; SADDEX idle EX {IDLE_S} MEMBERS {STOCK} {members}", rounds=3)
+        self.idle(IDLE_S - 0.1)
+
+    def idle(self, seconds: float) -> None:
+        self._world.schedule.run_until(self._world.schedule.now + seconds)
+
     def grow(self) -> None:
         """Let the fourth node join, so that partitions move."""
         self._world.processes[3].start()
@@ -209,6 +219,8 @@ def _phases() -> Iterator[Callable[[], object]]:
         yield partial(cluster.run, load)
     yield cluster.copy_collections
     yield cluster.grow
+    cluster.fill_idle_set()
+    yield partial(cluster.idle, 0.5)
     cluster.set_change_stream("*")
     for load in WATCHED_LOADS:
         yield partial(cluster.run, load)
