@@ -110,3 +110,19 @@ def test_a_long_script_at_a_hung_node_frees_the_database_at_the_verdict(is_claim
     assert other.replies[1] == 1
     assert scene.end(script) == [2]
     assert scene.call(healthy, "GET k") == b"2"
+
+
+@pytest.mark.slow
+def test_a_wait_that_is_sent_back_does_not_hide_a_dead_connection():
+    def failover_s(line):
+        scene = BallotScene()
+        leader, successor, third = scene.replicas
+        block(scene, successor, line)
+        scene.world.network.black_hole((successor, leader))
+        began = scene.world.schedule.now
+        scene.run(0.25)
+        scene.begin(third, "RPUSH k a")
+        scene.wait_until(lambda: scene.node(third).coordinator.table.unfit, within_s=3, step_s=0.01)
+        return scene.world.schedule.now - began
+
+    assert failover_s("BLPOP k 0") <= failover_s("BLPOP other 0") + 0.01
