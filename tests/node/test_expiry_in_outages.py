@@ -100,6 +100,15 @@ def test_members_that_wait_cost_neither_memory_nor_reads(limit):
     assert scene.ask(1, "SCARD s") == [40]
 
 
+def test_a_small_set_stays_packed_while_its_members_wait():
+    scene = Scene(directives=UNSAFE)
+    take_down(scene, 2)
+    scene.ask(0, "SADD s stays", adding(100, "PX 100"))
+    scene.run(16)
+    assert [figure(scene, index, "expiry_waiting_elements") for index in (0, 1)] == [100, 100]
+    assert not any(node.store.elements.is_open(b"s") for _, node in scene.world.nodes())
+
+
 @pytest.mark.parametrize("consistency", ["available", "linearizable"])
 @pytest.mark.parametrize("lasting_count", [2, unexpired.SEARCHES_MAX + 1], ids=["kept", "in steps"])
 def test_members_that_expire_together_take_no_long_turn(consistency, lasting_count):

@@ -78,7 +78,10 @@ class LiveCluster(LiveSource):
         node = self._first
         if node.info().get("respkv_cluster_id") != self._id:
             # Following it would delete all that was copied.
-            raise UnreachableError(f"{node.address} belongs to another cluster now, or to none")
+            raise UnreachableError(
+                f"{node.address} belongs to another cluster now, or to none. "
+                "After `respkv adopt`, start the export again with --replace"
+            )
         if not self._listeners or self._listeners[""].is_lost:
             self._listen("", node.address)
         with explained(node.address):

@@ -338,7 +338,8 @@ class Expiry:
             # The other side of a network cut may have changed the expiry. Clients do not see the key meanwhile, nor may
             # they cache it.
             self._tracking.expired(key)
-            return expiring.next_element_expiry_ms(self._executor.keyspace, key)
+            known_ms = self._overdue_elements.known_next_ms(key, record, self._turn.wall_ms)
+            return known_ms or expiring.next_element_expiry_ms(self._executor.keyspace, key)
         # After an error it is tried again when the key comes up next.
         with suppress(ClientError):
             self._executor.submit(_Deletion(self._delete, key, self._deleted))

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from respkv.background.local_node import LocalNode
 from respkv.datatypes.types.deadlines import deadlines_of
-from respkv.versions.records import FOREVER, TYPE_AT, elements_due_ms
+from respkv.versions.records import FOREVER, TYPE_AT, elements_due_ms, identity
 
 LOOK_S: Final = 1.0
 CHECKED_PER_LOOK: Final = 2000
@@ -28,10 +28,13 @@ class _Expired(NamedTuple):
     size_bytes: int
     """What they would take in memory, packed. It is 0 in a small collection."""
     last_ms: int
-    """When the last of them expired."""
+    next_ms: int
+    """When the last of them expired, and when the next element does."""
+    identity: bytes
+    """The identity of the record in which they were counted."""
 
 
-_NONE: Final = _Expired(0, 0, 0)
+_NONE: Final = _Expired(0, 0, 0, 0, b"")
 
 
 class OverdueElements:
@@ -57,18 +60,27 @@ class OverdueElements:
 
     def note(self, partition: int, key: bytes, wall_ms: int) -> int:
         """Count the expired elements of a key. Returns when the next one expires, or FOREVER."""
-        store = self._store
-        collection, kind = store.open(partition, key), store.held(partition, key)[TYPE_AT]
+        store, record = self._store, self._store.held(partition, key)
+        if next_ms := self.known_next_ms(key, record, wall_ms):
+            return next_ms
+        collection, kind = store.open(partition, key), record[TYPE_AT]
         deadlines = deadlines_of(collection, kind)
         if deadlines is None:
             return FOREVER
+        next_ms = deadlines.next_expiry_ms(wall_ms)
         if count := deadlines.expired_count(wall_ms):
             last_ms = int(deadlines.order().expiring.slice(count - 1, count)[0][0])
             if last_ms != self._keys.get(key, _NONE).last_ms:
                 self._report(key)
             size = store.elements.measured_size(key) if collection.is_divided() else 0
-            self._replace(key, _Expired(count, size * count // len(collection.parts[kind]), last_ms))
-        return deadlines.next_expiry_ms(wall_ms)
+            size = size * count // len(collection.parts[kind])
+            self._replace(key, _Expired(count, size, last_ms, next_ms, identity(record)))
+        return next_ms
+
+    def known_next_ms(self, key: bytes, record: bytes, wall_ms: int) -> int:
+        """Return the last result of `note` if it still holds, or 0. Opening the key again would triple its memory."""
+        known = self._keys.get(key, _NONE)
+        return known.next_ms if wall_ms < known.next_ms and known.identity == identity(record) else 0
 
     def _replace(self, key: bytes, new: _Expired) -> None:
         old = self._keys.pop(key, _NONE)
