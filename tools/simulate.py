@@ -232,7 +232,10 @@ def hunt(name: str) -> tuple[str, float, str]:
     """
     started = time.process_time()
     if name in SCENES:
-        SCENES[name]()  # It has to pass without the bug.
+        try:
+            SCENES[name]()
+        except AssertionError:
+            return "", time.process_time() - started, "its scene fails even without the bug"
         is_found = fails_its_scene(name) and (name not in STOCK_BUGS or is_found_by_the_stock(name))
         return "its scene" * is_found, time.process_time() - started, ""
     return hunt_with_seeds(name, mixed_seeds_for(name) if name in MIXED_BUGS else map(draw, itertools.count(1)))
