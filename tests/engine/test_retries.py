@@ -456,14 +456,15 @@ def test_a_pop_whose_take_is_lost_removes_its_elements_once(pop: str, *, is_run:
 
 
 @pytest.mark.slow
-def test_a_pop_whose_element_has_expired_before_the_take_waits_again() -> None:
+def test_a_pop_whose_element_was_flushed_before_the_take_waits_again() -> None:
     scene = Available()
     leader, _, origin = scene.replicas_in_0("q")
-    scene.ask(leader, "RPUSH q a", "PEXPIRE q 100")
+    scene.ask(leader, "RPUSH q a")
     takes = scene.trap(lambda m: m.source == origin and b"@release" in m.body)
     worker = scene.send(origin, "BLPOP q 0")
     scene.run(0.2)
     assert takes.caught
+    assert scene.ask(leader, "FLUSHDB") == [b"OK"]
     takes.deliver()
     scene.run(0.05)
     scene.ask(leader, "RPUSH q b")

@@ -495,7 +495,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "unanswered take is not repeated": partial(
         retried.test_a_pop_whose_take_is_lost_removes_its_elements_once, "BRPOP q 0", is_run=False
     ),
-    "element that is gone is delivered": retried.test_a_pop_whose_element_has_expired_before_the_take_waits_again,
+    "element that is gone is delivered": retried.test_a_pop_whose_element_was_flushed_before_the_take_waits_again,
     "offer to a hung node stays": retried.test_an_offer_to_a_hung_node_goes_to_the_next_worker,
     "unanswered move is repeated": partial(
         retried.test_moves_and_consumers_get_their_element_or_an_error, "BLMOVE q {q}done LEFT LEFT 0", "take"
