@@ -101,7 +101,9 @@ def pytest_collect_file(file_path: Path, parent: pytest.Collector) -> Iterator[N
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if choice := config.getoption("compiled_scenes"):
-        items[:] = [item for item in items if _is_scene(item) == (choice == ONLY)]
+        chosen = {item: _is_scene(item) == (choice == ONLY) for item in items}
+        config.hook.pytest_deselected(items=[item for item in items if not chosen[item]])
+        items[:] = filter(chosen.get, items)
 
 
 @pytest.hookimpl(wrapper=True)
