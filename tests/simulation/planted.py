@@ -722,7 +722,7 @@ def fails_its_scene(name: str) -> bool:
 def is_found_by_the_stock(name: str) -> bool:
     """Search through small seeds with slow surveys and crashes for one that fails only with the bug."""
     crashing = (
-        scenario for scenario in map(draw_mixed, range(1000)) if scenario.aims_crashes and scenario.startup_scan_rows
+        scenario for scenario in map(draw_mixed, range(5000)) if scenario.aims_crashes and scenario.startup_scan_rows
     )
     small = (each.without_backups() for each in crashing if each.nodes == 1 and each.startup_scan_read_s > 0.01)
     return any(not play_planted(scenario, BUGS[name]).passed and play(scenario).passed for scenario in small)
