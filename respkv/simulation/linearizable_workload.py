@@ -107,8 +107,8 @@ class LinearizableWorkload:
         self.scripts = SCRIPTS
         drawn = rng.sample(sorted(FAMILIES), rng.choice((1, 2, 2, 3)))
         families = dict.fromkeys([*wanted, *drawn[bool(wanted) :]])
-        first_format = min(scenario.first_format, scenario.newest_format)
-        has_set = formats.MEMBER_EXPIRY.is_in(first_format) and scenario.seed % 2 == 0
+        has_format = all(map(formats.MEMBER_EXPIRY.is_in, (scenario.first_format, scenario.newest_format)))
+        has_set = has_format and scenario.seed % 2 == 0
         texts = FAMILIES | {"fields": MEMBERS} if has_set else FAMILIES
         self._patterns = [pattern.encode().split() for name in families for pattern in texts[name].split(", ")]
         self._keys = [key for key in KEYS if any(key in pattern for pattern in self._patterns)]
