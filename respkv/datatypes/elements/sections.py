@@ -263,6 +263,10 @@ class Cells(Directory):
     def __len__(self) -> int:
         return self.count
 
+    def stored_count(self) -> int:
+        """Return the number of cells, including those that a view hides."""
+        return self.count
+
     def __contains__(self, name: object) -> bool:
         assert isinstance(name, bytes)
         return as_section(self.unit_at(self._place(name))).get(name) is not None

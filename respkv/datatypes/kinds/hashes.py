@@ -56,7 +56,8 @@ class HashKind(ExpirableKind):
 
     def encoding(self, part: Part) -> bytes:
         # `count` includes the expired fields, which iterating would have to skip.
-        if part.cells.count > LISTPACK_FIELDS_MAX or not have_short_names(part.cells, count_max=LISTPACK_FIELDS_MAX):
+        is_few = part.cells.stored_count() <= LISTPACK_FIELDS_MAX
+        if not is_few or not have_short_names(part.cells, count_max=LISTPACK_FIELDS_MAX):
             return b"hashtable"
         if any(len(part.get(name) or b"") > LISTPACK_ELEMENT_BYTES_MAX for name in part.cells):
             return b"hashtable"
