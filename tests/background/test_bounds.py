@@ -364,6 +364,7 @@ CASES: dict[str, tuple[str, Callable[[Cluster], Work], dict[str, Any]]] = {
 WITHOUT_CASE = {
     "HintHolders": "publishes for which nodes this one has hints",
     "Cron": "updates statistics and closes idle connections",
+    "OverdueElements": "reads no values; test_expiry_in_outages.py checks the memory that it frees",
     "Joining": "exchanges membership; Moving copies the data",
     "RegionJoining": "changes the ring; Moving and FarComparisons copy the data",
     "RingChanges": "agrees on the next ring",
