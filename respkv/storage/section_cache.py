@@ -35,10 +35,12 @@ COPIED_BYTES_PER_READ: Final = 16 << 10
 """A background step is also charged one read for every this many bytes of stored units that it changes."""
 READ_S_PER_TURN: Final = 0.01
 STEPS_S_PER_TURN: Final = 0.01
+"""The time that all steps of background work share in one turn."""
 SEARCH_S_PER_TURN: Final = 3.0
 """How long the searches of lists that do not fit in memory may stall the node in one turn. They share this time,
 because a transaction or a script can have any number of them."""
 FREED_PER_TURN: Final = 500
+"""How many replaced units one turn frees after a freeze."""
 ROOM_BYTES_MIN: Final = 1 << 20
 """Changed sections never shrink the cache below this size. Otherwise a command would reread the same units."""
 

@@ -55,7 +55,7 @@ class HashKind(ExpirableKind):
         return True
 
     def encoding(self, part: Part) -> bytes:
-        # `count` includes the expired fields, which iterating would have to skip.
+        # `stored_count` includes the expired fields, which iterating would have to skip.
         is_few = part.cells.stored_count() <= LISTPACK_FIELDS_MAX
         if not is_few or not have_short_names(part.cells, count_max=LISTPACK_FIELDS_MAX):
             return b"hashtable"
