@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final
 
 from respkv import formats
-from respkv.datatypes.types.deadlines import deadlines_of, first_due
+from respkv.datatypes.types.deadlines import WATERMARK_RELEASE, changing_deadlines, deadlines_of, first_due
 from respkv.datatypes.types.unexpired import Unexpired
 from respkv.keyspace.key_changes import KeyChanges
 from respkv.versions import records
@@ -52,6 +52,34 @@ def next_element_expiry_ms(db: KeyChanges, key: bytes) -> int:
         return FOREVER
     deadlines = deadlines_of(db.store.open(db.partition(key), key), record[TYPE_AT])
     return FOREVER if deadlines is None else deadlines.next_expiry_ms(db.now_ms)
+
+
+def decide_expired_elements(db: KeyChanges, key: bytes, features: formats.Features) -> bool:
+    """Delete the expired elements of a linearizable key, or some of them and hide the rest behind a watermark.
+
+    Returns False if elements are left that another leader could show again.
+    """
+    if not records.has_timer(db.locate(key)[1]) or db.has_expired(key):
+        return True
+    until_ms = max(db.now_ms, _watermark_ms(db, key))
+    if not delete_expired_elements(db, key, until_ms=until_ms) or records.elements_due_ms(db.locate(key)[1]) > until_ms:
+        return True
+    if features.obstacle_to_release(WATERMARK_RELEASE):
+        return False
+    partition, record = db.locate(key)
+    collection = db.store.open(partition, key)
+    collection.part(record[TYPE_AT], db.next_version(partition, record))
+    changing_deadlines(collection, record[TYPE_AT]).set_watermark(until_ms)
+    db.store.update(partition, key, collection)
+    return _watermark_ms(db, key) == until_ms
+
+
+def _watermark_ms(db: KeyChanges, key: bytes) -> int:
+    if not db.store.elements.is_divided(key):
+        return 0
+    partition, record = db.locate(key)
+    deadlines = deadlines_of(db.store.open(partition, key), record[TYPE_AT])
+    return 0 if deadlines is None else deadlines.watermark_ms()
 
 
 def delete_expired_elements(db: KeyChanges, key: bytes, *, until_ms: int) -> bool:

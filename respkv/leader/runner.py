@@ -286,16 +286,17 @@ class CommandRunner:
                     self._expired.append(("expired", key))
 
     def _delete_expired_elements(self, job: Job) -> bool:
-        """Delete some expired elements of a command's keys. Returns False if it has to wait, because more are left.
+        """Make the expiry of elements permanent for a command's keys. Returns False if it has to wait for that.
 
         A reserved key stays as it is. Otherwise a script that takes long would have to start again and again.
         """
         keyspace = self._keyspace
         for key in job.keys if job.words[0] != EXPIRED else ():
-            if expiring.has_expired_elements(keyspace, key) and key not in self._reservations.reserved:
-                expiring.delete_expired_elements(keyspace, key, until_ms=keyspace.now_ms)
-                self._expired += keyspace.take_events()
-                if expiring.has_expired_elements(keyspace, key):
+            if key not in self._reservations.reserved:
+                is_decided = expiring.decide_expired_elements(keyspace, key, keyspace.features)
+                if keyspace.events:
+                    self._expired += keyspace.take_events()
+                if not is_decided:
                     return False
         return True
 

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 
 import pytest
 
 from respkv import formats
+from respkv.cluster.published import RELEASE
+from respkv.databases import linearizable_prefix, stored
 from respkv.datatypes.elements import sections
 from respkv.datatypes.types import unexpired
 from respkv.repair.rebalancing.ring_changes import RingChanges
 from respkv.simulation.copies import held_record
+from respkv.storage.section_cache import STEPS_S_PER_TURN
 from respkv.versions.records import has_timer, holds_value
 from tests.simulation.listener import Listener
 from tests.simulation.restarts import formats_in_use, restart
@@ -203,6 +207,8 @@ def test_keys_keep_the_expiry_of_their_fields_under_another_name() -> None:
 
 # --- linearizable databases
 
+KEY = stored(linearizable_prefix(1), b"k")
+
 
 def linearizable() -> tuple[Scene, int]:
     """Return a scene whose nodes have selected a linearizable database, and its leader."""
@@ -230,6 +236,55 @@ def test_a_leader_with_a_slower_clock_does_not_see_expired_fields_again() -> Non
     scene.process(leader).kill()
     scene.wait_until(lambda: isinstance(scene.ask(others[0], "HLEN k")[0], int), step_s=0.1)
     assert scene.ask(others[0], "HKEYS k") == [[b"kept"]]
+
+
+def expiring_in_slow_steps(scene: Scene, leader: int, *, lasting_count: int) -> None:
+    """Let 4,000 fields expire, of which a step removes one. The other nodes have slower clocks."""
+    for index in range(3):
+        scene.skew(index, 0 if index == leader else -4000)
+        scene.node(index).store.elements.cache.clock = itertools.count(1, STEPS_S_PER_TURN).__next__
+    scene.run(3)
+    pairs = " ".join(f"f{number} 1" for number in range(4000))
+    lasting = " ".join(f"kept{number} 1" for number in range(lasting_count))
+    assert scene.ask(leader, f"HSET k {lasting}", f"HSETEX k PX 100 FIELDS 4000 {pairs}") == [lasting_count, 1]
+    scene.run(0.11)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("lasting_count", [3, 300])
+@pytest.mark.parametrize("is_emptied", [False, True])
+def test_commands_do_not_wait_for_a_long_removal_and_see_no_field_again(lasting_count, is_emptied) -> None:
+    scene, leader = linearizable()
+    expiring_in_slow_steps(scene, leader, lasting_count=lasting_count)
+    lasting = sorted(f"kept{number}" for number in range(lasting_count))
+    script = "EVAL return(redis.call('HLEN','k')) 1 other"
+    replies, took_s = scene.timed(leader, "HLEN k", "HEXISTS k f3999", "INCR other", script, "HKEYS k")
+    assert replies[:-1] == [lasting_count, 0, 1, lasting_count]
+    assert sorted(map(bytes.decode, replies[-1])) == lasting
+    assert took_s < 0.2
+    if is_emptied:
+        assert scene.ask(leader, "HDEL k " + " ".join(lasting)) == [lasting_count]
+    scene.process(leader).kill()
+    successor, expected = (leader + 1) % 3, 0 if is_emptied else lasting_count
+    scene.wait_until(lambda: isinstance(scene.ask(successor, "INCR other")[0], int), step_s=0.1)
+    assert scene.ask(successor, "EXISTS k", "HLEN k", "HEXISTS k f3999") == [min(expected, 1), expected, 0]
+    for _, node in scene.world.nodes():
+        node.store.elements.cache.clock = float
+    scene.process(leader).start()
+    scene.run(5)
+    scene.wait_for_rest()
+    assert scene.differences() == []
+    assert not has_timer(scene.node(leader).store.get(KEY))
+
+
+@pytest.mark.slow
+def test_commands_wait_for_the_removal_while_an_earlier_release_could_lead() -> None:
+    scene, leader = linearizable()
+    scene.node((leader + 1) % 3).membership.publish(RELEASE, "0.9.0")
+    expiring_in_slow_steps(scene, leader, lasting_count=300)
+    reader = scene.send(leader, "SELECT 1", "HLEN k")
+    scene.run(0.2)
+    assert reader.replies == [b"OK", None]
 
 
 @pytest.mark.slow

@@ -249,6 +249,9 @@ SCENES: dict[str, Callable[[], None]] = {
     "added member renews its old deadline": test_expiring_sets.test_adding_a_member_again_does_not_undo_its_extension,
     "bulk removal bypasses deadlines": test_expiring_sets.test_a_replica_counts_rightly_after_a_large_removal,
     "expired fields not decided": test_field_expiry.test_a_leader_with_a_slower_clock_does_not_see_expired_fields_again,
+    "watermark not written": partial(
+        test_field_expiry.test_commands_do_not_wait_for_a_long_removal_and_see_no_field_again, 300, is_emptied=False
+    ),
     "expired fields overtake far writes": test_field_expiry.test_removing_expired_fields_waits_for_far_writes,
     "expired value repaired": partial(test_shortcuts.test_reads_of_an_expired_key_do_not_end_it_again, 3, "GET k", {}),
     "expiry overtakes far writes": partial(far_expiry.test_deleting_an_expired_key_spares_the_writes_on_their_way, 0.8),

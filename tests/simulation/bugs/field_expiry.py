@@ -7,6 +7,7 @@ from respkv.datatypes.kinds.hidden import DeadlineKind
 from respkv.datatypes.types import deadlines
 from respkv.datatypes.types.deadlines import FIELD_DEADLINES, Members, Times
 from respkv.datatypes.types.unexpired import Unexpired
+from respkv.keyspace import expiring
 from respkv.keyspace.endings import Endings
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.runner import CommandRunner
@@ -48,6 +49,17 @@ def expired_fields_overtake_far_writes() -> list[Patch]:
 def expired_fields_not_decided() -> list[Patch]:
     """The leader of a linearizable database only hides them."""
     return [(CommandRunner, "_delete_expired_elements", lambda self, job: True)]
+
+
+@bug("watermark not written")
+def watermark_not_written() -> list[Patch]:
+    """A command runs after one step of the removal, and the key does not record that the rest has expired too."""
+
+    def decide(db, key, features):
+        expiring.delete_expired_elements(db, key, until_ms=db.now_ms)
+        return True
+
+    return [(expiring, "decide_expired_elements", decide)]
 
 
 @bug("members share the deadlines of fields")
