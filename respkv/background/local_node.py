@@ -293,16 +293,14 @@ class LocalNode:
             self.replica.note_repaired([key for key in pairs[::2] if key not in merged])
         return left
 
+    def has_room(self) -> bool:
+        """Return False while memory is over its limit and a freeze is under way, after which records can leave it."""
+        maxmemory = self.cluster.settings.maxmemory
+        return self.store.frozen is None or not 0 < maxmemory + maxmemory // OVERDRAFT_SHARE < self.store.used_bytes
+
     def wait_for_room(self, *, until: float = math.inf) -> Generator[Step, Any, None]:
-        """Wait while memory is over its limit and a freeze is under way, after which records can be unloaded."""
-        store, settings = self.store, self.cluster.settings
-
-        def has_room() -> bool:
-            limit = settings.maxmemory + settings.maxmemory // OVERDRAFT_SHARE
-            return store.frozen is None or not 0 < limit < store.used_bytes
-
-        if not has_room():
-            yield Until(has_room, until)
+        if not self.has_room():
+            yield Until(self.has_room, until)
 
     def whole(self, rows: Rows) -> Generator[Step, Any, Rows]:
         """Complete rows for sending to another node: an open collection's row in memory lacks its elements.

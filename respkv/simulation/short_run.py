@@ -46,7 +46,7 @@ from respkv.simulation.top_keys import TopKeys
 from respkv.simulation.trimmed_sets import TrimmedSets
 from respkv.simulation.unique_keys import SPARE_DATABASE, UniqueKeys
 from respkv.simulation.workload import Workload
-from respkv.simulation.world import World
+from respkv.simulation.world import STEP_S, World
 from respkv.transport import frames
 
 START_S = 20.0
@@ -268,8 +268,7 @@ class ShortRun:
         world = self._world
         if world.wait_after_healing(lambda: "" if world.is_connected() and world.is_whole() else "waiting", REST_S):
             return f"not at rest {REST_S} s after everything was healed: {world.unrest()}"
-        held = world.wait(lambda: " ".join(f"n{it.index}" for it, node in world.nodes() if node.hints.rows), HINTS_S)
-        return held and f"{HINTS_S} s after all nodes were back, {held} still had hints"
+        return check_hints_arrive(world)
 
     def _why_not_equal(self) -> str:
         return self._unrest() or next(copies.check_replicas(self._world), "")
@@ -294,3 +293,20 @@ class ShortRun:
         if due and world.wait(lambda: "none" * is_unchanged(), REAPING_S, step_s=REAPING_STEP_S):
             return f"{REAPING_S} s after the cluster came to rest, none of {sorted(plans)} is reaped or settled"
         return ""
+
+
+def check_hints_arrive(world: World) -> str:
+    """Wait for the delivery of all hints, and return a violation if that takes too long.
+
+    Disks stall even after the healing. Above `maxmemory`, a node takes no repair until its freeze has ended, which then
+    takes seconds. That time does not count.
+    """
+    schedule, counted_s = world.schedule, 0.0
+    end = schedule.now + REST_S
+    while held := " ".join(f"n{process.index}" for process, node in world.nodes() if node.hints.rows):
+        if counted_s >= HINTS_S or schedule.now >= end:
+            return f"{HINTS_S} s after all nodes were back, {held} still had hints"
+        if not any(process.disk.stall_ratio and not node.local.has_room() for process, node in world.nodes()):
+            counted_s += STEP_S
+        schedule.run_until(schedule.now + STEP_S)
+    return ""

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from respkv.background.local_node import LocalNode
 from respkv.databases import SPREAD, stored
 from respkv.simulation import promises, verdict
 from respkv.simulation.backups import Backups
@@ -16,6 +17,7 @@ from respkv.simulation.elements import check_elements
 from respkv.simulation.faults import Faults
 from respkv.simulation.history import Request
 from respkv.simulation.scenario import Scenario
+from respkv.simulation.short_run import HINTS_S, check_hints_arrive
 from respkv.simulation.subscribers import Subscribers
 from respkv.simulation.unique_keys import UniqueKeys
 from respkv.simulation.world import World
@@ -197,3 +199,16 @@ def test_a_backup_may_lack_a_flush_only_if_its_nodes_did_not_have_to_confirm_it(
     assert (len(snapshot.cut.missing), (0, b"U1") in snapshot.values) == (1, is_partitioned)
     snapshot.values = earlier.values
     assert len(list(keys.check_cut(snapshot))) == (not is_partitioned)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("stall_ratio", "waited_s"), [(0.3, 2 * HINTS_S), (0.0, HINTS_S)])
+def test_hints_may_take_longer_only_while_a_full_node_waits_for_a_stalled_disk(monkeypatch, stall_ratio, waited_s):
+    scene = Scene(nodes=3)
+    scene.process(2).kill()
+    scene.ask(0, "SET k 1")
+    scene.wait_until(lambda: scene.node(0).hints.rows)
+    scene.process(1).disk.stall_ratio, began = stall_ratio, scene.world.schedule.now
+    monkeypatch.setattr(LocalNode, "has_room", lambda _: scene.world.schedule.now > began + HINTS_S)
+    assert check_hints_arrive(scene.world).endswith("n0 still had hints")
+    assert scene.world.schedule.now - began == pytest.approx(waited_s, abs=0.3)
