@@ -6,8 +6,8 @@ runs as plain Python.
 Rule 1: the files are compiled together, into a folder that is named after the text of the whole package and the version
 of librt. mypyc builds in what it reads elsewhere: constants, members of enums, places of fields, signatures. After any
 edit or upgrade the folder does not match any more, and all files run from source until they are compiled again.
-Rule 2: only nodes, their child processes, backups and `tools/simulate.py` load compiled files. Tests inside one process
-and planted bugs run the sources, because they replace functions and constants, which compiled files do not notice.
+Rule 2: only nodes, their child processes, `up`, backups and `tools/simulate.py` load compiled files. Tests inside one
+process and planted bugs run the sources, because they replace functions and constants, which compiled files ignore.
 Rule 3: the version of mypyc is no part of the name, because a wheel is installed without mypyc. What an earlier one has
 compiled stays right, and is used until `respkv compile` replaces it.
 Rule 4: compiled code never yields or awaits inside `except` or `finally`. Unlike Python's generators, those of mypyc

@@ -58,7 +58,7 @@ def main() -> int:
             from respkv.server.main import run_server
 
         return run_server(arguments[1:])
-    if arguments[:1] in (["backup"], ["restore"]):
+    if arguments[:1] in (["backup"], ["restore"], ["up"]):
         load_compiled()
     with _collector_paused():
         from respkv.cli.app import run_app

@@ -44,7 +44,6 @@ EDITS_S = 2.0
 PATIENCE_S = 10.0
 LOG_LINES_SHOWN = 5
 ADDRESSES_SHOWN = 3
-STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 ROUND_TRIP_MS_MAX = 1000
 
 RegionsOption = Annotated[
@@ -148,7 +147,7 @@ class Supervisor:
         self._restarts = {node: Restart() for node in cluster.nodes}
         removed = cluster.removed_nodes()
         self._nodes = [node for node in cluster.nodes if node not in removed]
-        self._running: dict[NodeFolder, subprocess.Popen[bytes]] = {}
+        self._running: dict[NodeFolder, processes.Child] = {}
         """The processes that were started and have not been seen to end."""
         self._signals_received = 0
         self._is_announced = False
@@ -158,12 +157,12 @@ class Supervisor:
 
     def run(self) -> int:
         """Start all nodes, and stop them when a signal arrives."""
-        for number in STOP_SIGNALS:
+        for number in processes.STOP_SIGNALS:
             signal.signal(number, self._count_signal)
         try:
             for node in self._cluster.nodes:
                 if node in self._nodes:
-                    self._start(node)
+                    self._fork(node)
                 else:
                     say(
                         f"{node.name} was removed from the ring and stays down. To let it join as a new node, "
@@ -192,7 +191,18 @@ class Supervisor:
             time.sleep(TICK_S)
         return EXIT_OK
 
+    def _fork(self, node: NodeFolder) -> None:
+        """Start a node for the first time. Imports take most of that time, so the nodes share them."""
+        from respkv.server.main import run_server
+
+        path = str(node.conf_path)
+        self._running[node] = processes.Fork(
+            lambda: run_server([path]), title=f"respkv server {path}", log_path=node.log_path
+        )
+        self._restarts[node].note_start(time.monotonic())
+
     def _start(self, node: NodeFolder) -> None:
+        """Start a node again, as a new program. The sources may have been edited or compiled meanwhile."""
         self._running[node] = processes.start(
             processes.respkv_command("server", str(node.conf_path)), log_path=node.log_path
         )
@@ -200,13 +210,13 @@ class Supervisor:
 
     def _reap(self, now: float) -> None:
         for node, process in list(self._running.items()):
-            if process.poll() is None:
+            if (code := process.poll()) is None:
                 continue
             del self._running[node]
-            say(f"{node.name} (port {node.port}, process {process.pid}) {processes.ending_of(process.returncode)}.")
-            if process.returncode > 0:
+            say(f"{node.name} (port {node.port}, process {process.pid}) {processes.ending_of(code)}.")
+            if code > 0:
                 say(tail_of(node.log_path))
-            if self._is_restarting and process.returncode != EXIT_OK:
+            if self._is_restarting and code != EXIT_OK:
                 say(f"{node.name} is started again in {self._restarts[node].note_death(now):.0f} s.")
             else:
                 say(f"It stays down; start it again with: {server_line(node)}")

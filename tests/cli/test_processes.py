@@ -57,6 +57,24 @@ def test_processes_end_with_a_killed_supervisor(tmp_path: Path) -> None:
     assert has_ended
 
 
+def test_a_fork_has_its_own_output_signals_and_title_and_no_other_files(tmp_path):
+    program = (
+        "import os, signal, sys; from pathlib import Path; from respkv.cli.processes import Fork, stop\n"
+        "log, kept = Path(sys.argv[1]), os.open(sys.argv[1], os.O_CREAT)\n"
+        "signal.signal(signal.SIGTERM, lambda *_: None)\n"
+        "def describe():\n"
+        "    print(Path('/proc/self/cmdline').read_text().strip('\\0 '), os.getpgid(0) == os.getpid(), flush=True)\n"
+        "    return 3 if os.path.exists(f'/proc/self/fd/{kept}') else 4\n"
+        "print(*(Fork(run, title='a node', log_path=log).wait() for run in (describe, lambda: 1 / 0)))\n"
+        "waiting = Fork(signal.pause, title='', log_path=log)\n"
+        "print(stop([waiting], is_hurried=lambda: False), waiting.returncode)"
+    )
+    done = subprocess.run([sys.executable, "-c", program, tmp_path / "log"], cwd=ROOT, capture_output=True, check=True)
+    assert done.stdout.decode().split() == ["4", "1", "0", "-15"]
+    first, *_, last = (tmp_path / "log").read_text().splitlines()
+    assert (first, last) == ("a node True", "ZeroDivisionError: division by zero")
+
+
 def test_ends_are_described() -> None:
     assert ending_of(1) == "ended with exit code 1"
     assert ending_of(-9) == "was ended by SIGKILL"

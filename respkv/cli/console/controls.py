@@ -64,9 +64,8 @@ class Controls:
 
     def kill(self, node: Node) -> None:
         local, pid = self._found(node), self._pids.get(node.id, 0)
-        command = Path(f"/proc/{pid}/cmdline")
         # The process may have ended, and its number may have been used again.
-        if not command.exists() or f"{local.folder.name}/{local.conf_path.name}".encode() not in command.read_bytes():
+        if not _has_file_in(pid, local.folder):
             raise RefusedError("its process was not found")
         os.kill(pid, signal.SIGKILL)
 
@@ -103,3 +102,11 @@ class Controls:
         if local is None:
             raise RefusedError("this node was not started by `respkv up` on this machine")
         return local
+
+
+def _has_file_in(pid: int, folder: Path) -> bool:
+    """Return whether a process has opened a file below a directory."""
+    with contextlib.suppress(OSError):
+        opened = [Path(os.path.realpath(link)) for link in Path(f"/proc/{pid}/fd").iterdir()]
+        return any(path.is_relative_to(folder.resolve()) for path in opened)
+    return False
