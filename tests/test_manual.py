@@ -9,12 +9,14 @@ Fenced blocks by language:
     text      Shown only.
 A block that cannot be run here follows the line `<!-- not run: REASON -->`.
 
-Rule 1: Each page gets a new, empty cluster of `respkv up`, unless it starts one itself. So no page depends on another.
+Rule 1: Each page gets an empty cluster of `respkv up`, unless it starts one itself. So no page depends on another.
+Pages that only change data share that cluster, which is flushed between them.
 Rule 2: Readers would type the same, except for ports, process ids, the folder and `request-timeout`.
 """
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import os
 import re
@@ -54,6 +56,7 @@ REQUEST_TIMEOUT_MS = 5000
 """Other tests keep the machine busy, so commands may take longer than usual."""
 POLL_S = 0.2
 CHANGES_ITS_ANSWER = re.compile(r"\b(?:INCR|(?:H|NUM)?INCRBY|ARRAPPEND|NX|DELUSER|RPUSH|LMOVE)\b")
+NEEDS_NEW_CLUSTER = re.compile(r"\b(?:CONFIG SET|config_set|ACL|SHUTDOWN|kill|respkv (?:up|server))\b")
 
 README_LINES_MAX = 150
 POINTER_LINES_MAX = 10
@@ -394,18 +397,46 @@ def test_nothing_advises_to_install_from_pypi() -> None:
     assert [name for name, text in texts() if INSTALL_BY_NAME.search(text)] == []
 
 
+@contextlib.contextmanager
+def reading(folder: Path, *, starts_cluster: bool) -> Iterator[Reader]:
+    reader = Reader(folder)
+    try:
+        if starts_cluster:
+            printed = reader.start_cluster()
+            assert READY in printed, printed
+        yield reader
+    finally:
+        reader.stop()
+    assert "All nodes ended." in (folder / "up.log").read_text()
+
+
+@pytest.fixture(scope="module")
+def shared_reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reader]:
+    with reading(tmp_path_factory.mktemp("manual"), starts_cluster=True) as reader:
+        yield reader
+
+
+def pages_to_run(*, needs_new_cluster: bool) -> list[Path]:
+    texts = {page: "".join(block.body for block in blocks_to_run(page)) for page in MANUAL}
+    return [page for page, text in texts.items() if text and bool(NEEDS_NEW_CLUSTER.search(text)) == needs_new_cluster]
+
+
 @pytest.mark.slow
 @pytest.mark.cluster
 @pytest.mark.stock("redis-cli", "openssl")
-@pytest.mark.parametrize("page", [page for page in MANUAL if blocks_to_run(page)], ids=name_of)
+@pytest.mark.parametrize("page", pages_to_run(needs_new_cluster=True), ids=name_of)
 def test_every_command_does_what_it_shows(page: Path, tmp_path: Path) -> None:
-    reader, blocks = Reader(tmp_path), blocks_to_run(page)
-    try:
-        if not any(f"$ {UP}" in block.body for block in blocks):
-            printed = reader.start_cluster()
-            assert READY in printed, printed
+    blocks = blocks_to_run(page)
+    with reading(tmp_path, starts_cluster=not any(f"$ {UP}" in block.body for block in blocks)) as reader:
         for block in blocks:
             work_through(block, reader)
-    finally:
-        reader.stop()
-    assert "All nodes ended." in (tmp_path / "up.log").read_text()
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+@pytest.mark.stock("redis-cli")
+@pytest.mark.parametrize("page", pages_to_run(needs_new_cluster=False), ids=name_of)
+def test_every_command_does_what_it_shows_on_a_shared_cluster(page: Path, shared_reader: Reader) -> None:
+    flush = f"$ redis-cli -p {FIRST_PORT} FLUSHALL\nOK\n$ redis-cli -p {FIRST_PORT} FUNCTION FLUSH\nOK\n"
+    for block in [Block("console", flush, "between pages", None), *blocks_to_run(page)]:
+        work_through(block, shared_reader)
