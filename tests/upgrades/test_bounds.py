@@ -12,7 +12,7 @@ from tests.processes.mixed_load import PATIENT, MixedLoad
 from tests.upgrades.releases import FORMAT_6
 from tools.cluster.harness import running_cluster, wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.release]
 KEYS = [f"board{number}" for number in range(12)]
 """Each node leads some of them."""
 LATER_MS = 4_000_000_000_000

@@ -11,7 +11,7 @@ from respkv.storage.disk.format_file import read_format
 from tests.upgrades.releases import FORMAT_4
 from tools.cluster.harness import running_cluster, wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.release]
 
 DIRECTIVES = ("--request-timeout", "20000", "--write-quorum", "all")
 KEYS = [f"k{number}" for number in range(12)]
