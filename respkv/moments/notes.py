@@ -65,6 +65,8 @@ class BacklogNote(msgspec.Struct, frozen=True):
     patterns: dict[int, bytes] = {}
     flush_stamps: dict[int, bytes] = {}
     """The pattern and the last flush of each database that the changes cover."""
+    epoch: int = 0
+    """The last ring that they cover. Release 0.9.0 ignores this field, and does not write it."""
 
 
 _decode_backlog: Final = msgspec.msgpack.Decoder(BacklogNote).decode

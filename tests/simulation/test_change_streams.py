@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from respkv.cluster.state import RING_FILE
 from respkv.simulation.backups import Backups
 from tests.simulation.scene import both_ways
 from tests.simulation.streamed import Streamed
@@ -120,6 +121,25 @@ def test_adopted_snapshots_cause_one_round_of_rescans() -> None:
         assert set(scene.news()) == expected
         for process in scene.world.processes:
             process.kill()
+
+
+@pytest.mark.slow
+def test_a_recovery_causes_a_rescan_although_a_power_failure_keeps_only_its_ring():
+    scene = Apart()
+    scene.write(scene.keys[0])
+    assert scene.news() == [f"{scene.keys[0]} changed"]
+    lost, survivor = scene.process(scene.owner), scene.process(scene.home)
+    lost.kill()
+    scene.run(10.0)
+    ring, log = survivor.disk.files[RING_FILE], list(survivor.disk.log)
+    scene.send(scene.home, f"RESPKV RECOVER WITHOUT {lost.me}")
+    scene.wait_until(lambda: survivor.disk.files[RING_FILE] != ring, step_s=0.0002)
+    survivor.disk.log[:] = log
+    survivor.kill()
+    survivor.start()
+    scene.run(5.0)
+    assert lost.me not in survivor.node.cluster.ring.holders
+    assert scene.news() == ["k* rescan"]
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ Rule 4: Each freeze is followed by a note, because it lets the earlier log be de
 Rule 5: A flush or a new pattern causes a rescan. The note has the last of both, so a crash cannot hide them. A node
 without a note has lost its log, and takes every pattern for a new one.
 Rule 6: A start from a copied directory causes a rescan, and so does `respkv recover`. Both can take back keys and
-entries that consumers have read, without any write.
+entries that consumers have read, without any write. The note has the ring's epoch, so a crash cannot hide a recovery.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ class ChangeStreams:
         self._flush_stamps_at_start = flush_stamps_in(local.cluster.config)
         self._watches = _watches_of(note.patterns)
         self._was_holder = local.me in local.cluster.ring.holders
-        self._epoch = local.cluster.ring.epoch
+        self._epoch = note.epoch or local.cluster.ring.epoch
         self._has_counted = self._was_holder and bool(note.patterns)
         """Whether this directory may have answered reads while a stream was on."""
         self._is_sending = False
@@ -119,7 +119,8 @@ class ChangeStreams:
             self.must_note = True
         if self._has_recovered():
             self._rescan_all()
-        self._epoch = local.cluster.ring.epoch
+        if self._epoch != local.cluster.ring.epoch:
+            self._epoch, self.must_note = local.cluster.ring.epoch, self.must_note or bool(patterns)
         self._was_holder = local.me in local.cluster.ring.holders
         self._has_counted = self._has_counted or (self._has_served() and not local.replica.rebuilding)
         if bool(patterns) != self.is_on:
@@ -136,7 +137,6 @@ class ChangeStreams:
         self._start()
 
     def _rescan_all(self) -> None:
-        """Apply rule 6."""
         for database in self._patterns:
             self.backlog.rescan(database, self._local.turn.now)
             self.must_note = True
@@ -213,7 +213,8 @@ class ChangeStreams:
         if store.feed.has_notes():
             store.publish_changes()
         self.must_note, self._note_at = False, self._local.turn.now + NOTE_INTERVAL_S
-        return backlog_note(BacklogNote(self.backlog.summary(NOTE_BYTES_MAX), self._patterns, self._flush_stamps))
+        changes = self.backlog.summary(NOTE_BYTES_MAX)
+        return backlog_note(BacklogNote(changes, self._patterns, self._flush_stamps, self._epoch))
 
     # --- sending
 
