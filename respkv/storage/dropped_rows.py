@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from respkv.storage.freeze import DROPPED_PARTITION, UNITS_PARTITION, Row
+from respkv.storage.freeze import DROPPED_PARTITION, END_OF_BATCH, UNITS_PARTITION, Row
 from respkv.storage.paged_rows import NextRoot, page_rows, root_number, rows_below
 from respkv.storage.row_keys import number_key
 from respkv.storage.section_cache import SectionCache
@@ -28,6 +28,8 @@ COUNTER_KEY: Final = b"next"
 """The key of the row in DROPPED_PARTITION that holds the first row number that was unused when it was made."""
 NUMBERS_SKIPPED: Final = 1 << 32
 """A start skips this many row numbers, because an older counter row may have overwritten a newer one."""
+PAGES_PER_BATCH: Final = 16
+"""Reading this many old pages takes about 2 ms. Scattered changes of a large collection replace hundreds."""
 
 
 class Entry(msgspec.Struct, array_like=True):
@@ -122,7 +124,7 @@ class DroppedRows:
         self.next_number += 1 + new_count
         entry = Entry(partition, key, new_count, root_number(old), [], [])
         if old is not None and entry.old_number:
-            self._list_old_rows(entry, old, root)
+            yield from self._list_old_rows(entry, old, root)
         yield from self._entry_rows(number, entry)
         if root is not None:
             yield from root.unit_rows()
@@ -133,13 +135,15 @@ class DroppedRows:
         else:
             yield from self._deletions(number, entry, present=number)
 
-    def _list_old_rows(self, entry: Entry, old: bytes, root: NextRoot | None) -> None:
+    def _list_old_rows(self, entry: Entry, old: bytes, root: NextRoot | None) -> Iterator[Row]:
         pages = [page for page in page_rows(old) if root is None or page not in root.pages]
         if root is None or not root.kept:
             entry.pages = pages
             return
-        for page in pages:
+        for count, page in enumerate(pages, 1):
             entry.units += [unit for unit in rows_below(page, self._cache.row) if unit not in root.kept]
+            if count % PAGES_PER_BATCH == 0:
+                yield END_OF_BATCH
         entry.units += pages
 
     def _entry_rows(self, number: int, entry: Entry) -> list[Row]:

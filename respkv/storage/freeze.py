@@ -33,6 +33,8 @@ BATCH_ROWS: Final = 250
 BATCH_BYTES: Final = 128 << 10
 """The tables are read and written in batches that end at `BATCH_ROWS` or `BATCH_BYTES`. A batch takes about a quarter
 of a millisecond."""
+END_OF_BATCH: Final[Row] = (META_PARTITION, b"end of batch", None)
+"""Not a row. Long work that yields no rows yields this instead, so that the node gets a turn."""
 
 
 def in_tables(partition: int) -> int:
@@ -87,14 +89,16 @@ class Freeze:
         """Yield the rows in batches.
 
         A row has the record that memory holds when its batch is built, which may be newer than the freeze. A key that
-        has no record by then becomes a deletion.
+        has no record by then becomes a deletion. A batch may be empty.
         """
         batch: list[Row] = []
         size = 0
         for row in self._rows():
-            batch.append(row)
-            size += len(row[1]) + len(row[2] or b"")
-            if len(batch) == rows_max or size >= BATCH_BYTES:
+            is_end = row[0] == META_PARTITION and row == END_OF_BATCH
+            if not is_end:
+                batch.append(row)
+                size += len(row[1]) + len(row[2] or b"")
+            if is_end or len(batch) == rows_max or size >= BATCH_BYTES:
                 self.rows_count += len(batch)
                 yield batch
                 batch, size = [], 0

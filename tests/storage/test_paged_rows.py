@@ -12,7 +12,7 @@ from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.errors import DamageError
 from respkv.node.restore import Restoration
 from respkv.storage import store_loading, store_unloading
-from respkv.storage.dropped_rows import COUNTER_KEY
+from respkv.storage.dropped_rows import COUNTER_KEY, PAGES_PER_BATCH
 from respkv.storage.freeze import DROPPED_PARTITION, UNITS_PARTITION
 from respkv.storage.log_format import LOG_WRITES
 from respkv.storage.paged_rows import is_root, page_rows, rows_below
@@ -232,3 +232,22 @@ def test_a_large_sorted_set_in_one_row_is_stored_with_its_order():
     ranking = opened(store, tables, b"k").parts[SORTED_SET].ranking()
     assert ranking.slice(599, 600) == [(599.0, b"599")]
     assert ranking.unstored_bytes() == 0
+
+
+@pytest.mark.usefixtures("tiny")
+def test_a_freeze_reads_few_old_pages_for_each_batch():
+    store, tables, copy = filled(HASH, 1000)
+    for number in range(0, 1000, 20):
+        merge(store, tables, change(copy, HASH, b"%08d" % number, stamp=2 * STAMP + number))
+    reads = [0]
+
+    def read(partition, key):
+        reads[-1] += partition == UNITS_PARTITION
+        return tables.get_row(partition, key)
+
+    store.elements.cache.connect(read)
+    for batch in store.freeze([]).batches():
+        tables.write(batch)
+        reads.append(0)
+    assert sum(reads) > 2 * PAGES_PER_BATCH >= 2 * max(reads)
+    assert left_over(tables) == (set(), [])
