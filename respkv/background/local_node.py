@@ -294,7 +294,7 @@ class LocalNode:
         return left
 
     def has_room(self) -> bool:
-        """Return False while memory is over its limit and a freeze is under way, after which records can leave it."""
+        """Return False while memory is over its limit and a freeze is under way. Its end lets records be unloaded."""
         maxmemory = self.cluster.settings.maxmemory
         return self.store.frozen is None or not 0 < maxmemory + maxmemory // OVERDRAFT_SHARE < self.store.used_bytes
 

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final
 
 from respkv import formats
-from respkv.datatypes.types.deadlines import WATERMARK_RELEASE, changing_deadlines, deadlines_of, first_due
+from respkv.datatypes.types.deadlines import CUTOFF_RELEASE, changing_deadlines, deadlines_of, first_due
 from respkv.datatypes.types.unexpired import Unexpired
 from respkv.keyspace.key_changes import KeyChanges
 from respkv.versions import records
@@ -54,32 +54,34 @@ def next_element_expiry_ms(db: KeyChanges, key: bytes) -> int:
     return FOREVER if deadlines is None else deadlines.next_expiry_ms(db.now_ms)
 
 
-def decide_expired_elements(db: KeyChanges, key: bytes, features: formats.Features) -> bool:
-    """Delete the expired elements of a linearizable key, or some of them and hide the rest behind a watermark.
+def make_expiry_final(db: KeyChanges, key: bytes, features: formats.Features) -> bool:
+    """Delete the expired elements of a linearizable key, or some of them and hide the rest behind a cutoff.
 
-    Returns False if elements are left that another leader could show again.
+    Returns whether a command may use the key now. It may not while another leader could show the rest again, nor while
+    this leader's clock is behind the cutoff, which would also hide the elements that the command lets expire soon.
     """
     if not records.has_timer(db.locate(key)[1]) or db.has_expired(key):
         return True
-    until_ms = max(db.now_ms, _watermark_ms(db, key))
+    until_ms = max(db.now_ms, cutoff_ms(db, key))
     if not delete_expired_elements(db, key, until_ms=until_ms) or records.elements_due_ms(db.locate(key)[1]) > until_ms:
         return True
-    if features.obstacle_to_release(WATERMARK_RELEASE):
+    if until_ms > db.now_ms or features.obstacle_to_release(CUTOFF_RELEASE):
         return False
     partition, record = db.locate(key)
     collection = db.store.open(partition, key)
     collection.part(record[TYPE_AT], db.next_version(partition, record))
-    changing_deadlines(collection, record[TYPE_AT]).set_watermark(until_ms)
+    changing_deadlines(collection, record[TYPE_AT]).set_cutoff(until_ms)
     db.store.update(partition, key, collection)
-    return _watermark_ms(db, key) == until_ms
+    return cutoff_ms(db, key) == until_ms
 
 
-def _watermark_ms(db: KeyChanges, key: bytes) -> int:
+def cutoff_ms(db: KeyChanges, key: bytes) -> int:
+    """Return the cutoff of a key, or 0. A small collection has none, because one step removes all that has expired."""
     if not db.store.elements.is_divided(key):
         return 0
     partition, record = db.locate(key)
     deadlines = deadlines_of(db.store.open(partition, key), record[TYPE_AT])
-    return 0 if deadlines is None else deadlines.watermark_ms()
+    return 0 if deadlines is None else deadlines.cutoff_ms()
 
 
 def delete_expired_elements(db: KeyChanges, key: bytes, *, until_ms: int) -> bool:

@@ -286,17 +286,17 @@ class CommandRunner:
                     self._expired.append(("expired", key))
 
     def _delete_expired_elements(self, job: Job) -> bool:
-        """Make the expiry of elements permanent for a command's keys. Returns False if it has to wait for that.
+        """Make the expiry of elements final for a command's keys. Returns False if it has to wait for that.
 
         A reserved key stays as it is. Otherwise a script that takes long would have to start again and again.
         """
         keyspace = self._keyspace
         for key in job.keys if job.words[0] != EXPIRED else ():
             if key not in self._reservations.reserved:
-                is_decided = expiring.decide_expired_elements(keyspace, key, keyspace.features)
+                is_final = expiring.make_expiry_final(keyspace, key, keyspace.features)
                 if keyspace.events:
                     self._expired += keyspace.take_events()
-                if not is_decided:
+                if not is_final:
                     return False
         return True
 

@@ -266,8 +266,12 @@ def test_commands_do_not_wait_for_a_long_removal_and_see_no_field_again(lasting_
         assert scene.ask(leader, "HDEL k " + " ".join(lasting)) == [lasting_count]
     scene.process(leader).kill()
     successor, expected = (leader + 1) % 3, 0 if is_emptied else lasting_count
-    scene.wait_until(lambda: isinstance(scene.ask(successor, "INCR other")[0], int), step_s=0.1)
-    assert scene.ask(successor, "EXISTS k", "HLEN k", "HEXISTS k f3999") == [min(expected, 1), expected, 0]
+    scene.wait_until(lambda: isinstance(scene.ask(successor, "GET other")[0], bytes), step_s=0.1)
+    # They fail until the clock of the new leader has caught up.
+    for line, reply in ((script, expected), ("EXISTS k", min(expected, 1)), ("HSETEX k PX 500 FIELDS 1 new 1", 1)):
+        found = next(filter(lambda each: isinstance(each, int), (scene.ask(successor, line)[0] for _ in range(20))))
+        assert found == reply
+    assert scene.ask(successor, "HGET k new", "HEXISTS k f3999") == [b"1", 0]
     for _, node in scene.world.nodes():
         node.store.elements.cache.clock = float
     scene.process(leader).start()

@@ -249,7 +249,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "added member renews its old deadline": test_expiring_sets.test_adding_a_member_again_does_not_undo_its_extension,
     "bulk removal bypasses deadlines": test_expiring_sets.test_a_replica_counts_rightly_after_a_large_removal,
     "expired fields not decided": test_field_expiry.test_a_leader_with_a_slower_clock_does_not_see_expired_fields_again,
-    "watermark not written": partial(
+    "cutoff not written": partial(
         test_field_expiry.test_commands_do_not_wait_for_a_long_removal_and_see_no_field_again, 300, is_emptied=False
     ),
     "expired fields overtake far writes": test_field_expiry.test_removing_expired_fields_waits_for_far_writes,

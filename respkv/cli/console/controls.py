@@ -23,6 +23,7 @@ from respkv.cli.local_cluster import ABOUT_NAME, LocalCluster, NodeFolder, is_lo
 from respkv.client.connection import LOOPBACK
 from respkv.commands.cluster.reports import Node
 from respkv.errors import RefusedError, RespkvError
+from respkv.storage.disk.files import LOCK_NAME
 
 
 class Link(msgspec.Struct, frozen=True):
@@ -65,7 +66,7 @@ class Controls:
     def kill(self, node: Node) -> None:
         local, pid = self._found(node), self._pids.get(node.id, 0)
         # The process may have ended, and its number may have been used again.
-        if not _has_file_in(pid, local.folder):
+        if not _has_opened(pid, local.folder / LOCK_NAME):
             raise RefusedError("its process was not found")
         os.kill(pid, signal.SIGKILL)
 
@@ -104,9 +105,5 @@ class Controls:
         return local
 
 
-def _has_file_in(pid: int, folder: Path) -> bool:
-    """Return whether a process has opened a file below a directory."""
-    with contextlib.suppress(OSError):
-        opened = [Path(os.path.realpath(link)) for link in Path(f"/proc/{pid}/fd").iterdir()]
-        return any(path.is_relative_to(folder.resolve()) for path in opened)
-    return False
+def _has_opened(pid: int, path: Path) -> bool:
+    return any(os.path.realpath(link) == os.path.realpath(path) for link in Path("/proc").glob(f"{pid}/fd/*"))

@@ -502,6 +502,7 @@ class ScriptRun(Caller):
         if is_current and db.rules.is_linearizable:
             is_blocked = is_cold or key in reservations_in(db).reserved
             is_current = not (is_blocked or db.has_expired(key) or expiring.has_expired_elements(db, key))
+            is_current = is_current and not expiring.cutoff_ms(db, key)
         if (db.asked is not None or is_cold) and not is_current:
             if self._may_restart:
                 self._needed.append(key)

@@ -51,15 +51,15 @@ def expired_fields_not_decided() -> list[Patch]:
     return [(CommandRunner, "_delete_expired_elements", lambda self, job: True)]
 
 
-@bug("watermark not written")
-def watermark_not_written() -> list[Patch]:
+@bug("cutoff not written")
+def cutoff_not_written() -> list[Patch]:
     """A command runs after one step of the removal, and the key does not record that the rest has expired too."""
 
     def decide(db, key, features):
         expiring.delete_expired_elements(db, key, until_ms=db.now_ms)
         return True
 
-    return [(expiring, "decide_expired_elements", decide)]
+    return [(expiring, "make_expiry_final", decide)]
 
 
 @bug("members share the deadlines of fields")
