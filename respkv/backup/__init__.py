@@ -12,6 +12,7 @@ Where the data comes from:
 `archived`       reads a point-in-time snapshot from an archive
 `archive_words`  formats the times of an archive, and explains why a time cannot be restored
 `append_only`    finds the writes that an RDB file of Redis lacks because they are in an append-only file
+`aof_replay`     proves from the commands of such a file that it lacks none. Pure
 
 The share of one node:
 `replay`         computes the rows of one node at a moment

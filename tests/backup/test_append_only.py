@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import shutil
+import socket
 
 import pytest
 
@@ -10,6 +12,9 @@ from respkv.backup.append_only import missing_writes, refuse_commands
 from respkv.datatypes.dumps import dumped_string
 from respkv.datatypes.rdb import encoding, files
 from respkv.errors import ClientError, RefusedError
+from tests.support.stock import stock_server
+from tools.cluster.harness import wait_until
+from tools.cluster.wire import Wire
 
 SAVED_S = 1_700_000_000
 COMMANDS = b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n*2\r\n$3\r\nDEL\r\n$1\r\na\r\n"
@@ -94,3 +99,50 @@ def test_the_snapshot_before_commands_is_read_and_checked():
     for damaged in (PREAMBLE.replace(b"\x01a", b"\x01b") + COMMANDS, DUMP + COMMANDS, *cut_off):
         with pytest.raises(ClientError, match="damaged"):
             files.File(damaged)
+
+
+OLDER = ["SET a 1", "RPUSH jobs x y", "HSET h f 1", "SELECT 3", "INCR n", "SELECT 0", "SET gone 1"]
+LAST_WRITES = {
+    "string": ["SET b 2 EX 1000"],
+    "counter": ["SELECT 3", "INCR n", "INCR n"],
+    "queue": ["RPUSH jobs z", "MULTI", "LMOVE jobs done LEFT RIGHT", "HINCRBY h f 1", "EXEC"],
+    "deletion after a new value": ["ZADD z 1.5 m", "DEL gone"],
+    "long list": [f"RPUSH jobs {number}" for number in range(150)],
+    "flush": ["FLUSHALL", "SADD s new"],
+    "rewrite": ["SET b 2", "BGREWRITEAOF"],
+    "write after a rewrite": ["BGREWRITEAOF", "APPEND a 2"],
+}
+
+
+def run_redis(folder, program, lines):
+    """Run commands on a Redis with an AOF, copy its directory, and return what the snapshot in the copy lacks."""
+    (folder / "redis").mkdir()
+    options = ("--appendonly", "yes", "--appendfsync", "always", "--aof-timestamp-enabled", "yes")
+    with stock_server(folder / "redis", *options, program=program) as path, Wire(socket.socket(socket.AF_UNIX)) as wire:
+        wire.socket.connect(str(path))
+        for line in lines:
+            assert not isinstance(wire.ask(*line.split()), Exception)
+            if line == "BGREWRITEAOF":
+                wait_until("the rewrite has ended", lambda: b"aof_rewrite_in_progress:0" in wire.ask("INFO"))
+        ignored = shutil.ignore_patterns(path.name)
+        shutil.copytree(folder / "redis", folder / "copy", copy_function=shutil.copy, ignore=ignored)
+    return missing_in(folder / "copy/dump.rdb")
+
+
+@pytest.mark.slow_cases
+@pytest.mark.stock("redis-server", "redis-8")
+@pytest.mark.parametrize("program", ["redis-server", "redis-8"])
+@pytest.mark.parametrize("name", LAST_WRITES)
+def test_the_contents_prove_whether_a_copied_snapshot_is_complete(tmp_path_factory, program, name):
+    assert run_redis(tmp_path_factory.mktemp("all"), program, [*OLDER, *LAST_WRITES[name], "SAVE"]) == ""
+    assert "may be stale" in run_redis(tmp_path_factory.mktemp("old"), program, [*OLDER, "SAVE", *LAST_WRITES[name]])
+
+
+@pytest.mark.slow
+@pytest.mark.stock("redis-server")
+@pytest.mark.parametrize(
+    "hidden", [["SET new 1"], ["SADD s 1"], ["MOVE a 1"], ["SWAPDB 3 4"], ["SELECT 3", "FLUSHDB", "SELECT 0"]], ids=str
+)
+def test_last_writes_that_repeat_earlier_values_hide_no_missing_write(tmp_path, hidden):
+    heartbeats = ["SET lock 1", "DEL lock"] * 60
+    assert "may be stale" in run_redis(tmp_path, "redis-server", [*OLDER, *heartbeats, "SAVE", *hidden, *heartbeats])
