@@ -34,11 +34,12 @@ class Compactions:
         sync_log: Callable[[], object],
         threads: trio.CapacityLimiter,
         is_disk_full: Callable[[], bool],
+        free_bytes: Callable[[], int],
     ) -> None:
         self._tables = tables
         self._sync_log = sync_log
         self._threads = threads
-        self._is_disk_full = is_disk_full
+        self._is_disk_full, self._free_bytes = is_disk_full, free_bytes
         self._dead = DeadSpace(tables.file_counts(), now=time.monotonic())
         self._written_out = trio.lowlevel.ParkingLot()
         self._flushing = trio.Lock()
@@ -53,7 +54,8 @@ class Compactions:
         async with self._flushing:
             deletions = self._tables.take_deletions()
             await trio.to_thread.run_sync(self._tables.write_out, limiter=self._threads)
-        if deletions.rows_count or deletions.units_count or deletions.range_bytes or not self._dead.is_empty():
+        has_deletions = deletions.rows_count or deletions.units_count or deletions.range_bytes
+        if has_deletions or not self._dead.is_empty() or self._is_disk_full():
             self._dead.note_written_out(deletions, self._tables.file_counts(), now=time.monotonic())
             self._written_out.unpark()
 
@@ -61,12 +63,13 @@ class Compactions:
         """Work until cancelled."""
         while True:
             size_bytes, now = self._tables.size_bytes(), time.monotonic()
-            if self._dead.is_due(size_bytes=size_bytes, is_disk_full=self._is_disk_full(), now=now):
+            is_full, has_room = self._is_disk_full(), self._free_bytes() > self._tables.compaction_bytes_max(0)
+            if self._dead.is_due(size_bytes=size_bytes, is_disk_full=is_full, has_room=has_room, now=now):
                 await trio.sleep(DELAY_S)
                 self._dead.clear()
                 await self._compact()
             else:
-                with trio.move_on_after(math.inf if self._dead.is_empty() else DELAY_S):
+                with trio.move_on_after(math.inf if self._dead.is_empty() and not is_full else DELAY_S):
                     await self._written_out.park()
 
     async def _compact(self) -> None:

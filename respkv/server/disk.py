@@ -200,7 +200,13 @@ class Disk:
         """The ends of the scans whose results were not reported yet."""
         self._threads = trio.CapacityLimiter(math.inf)
         """Each task uses one thread at most. It must not wait for other users of trio's default limiter."""
-        self._compactions = Compactions(tables, sync_log=log.sync, threads=self._threads, is_disk_full=is_disk_full)
+        self._compactions = Compactions(
+            tables,
+            sync_log=log.sync,
+            threads=self._threads,
+            is_disk_full=is_disk_full,
+            free_bytes=lambda: self._free_bytes,
+        )
         self._is_quiet = False
         self._next_write: trio.Event | None = None
         self._free_bytes = free_disk_bytes(directory)

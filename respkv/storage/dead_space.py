@@ -3,7 +3,8 @@
 Each new file of the tables spans all keys, so compacting its deletions rewrites all files below it. That is worth it:
 
 - when a fifth of the rows or of the bytes is dead;
-- when the disk is full, for any deletion;
+- when the disk is full, for any deletion. If the compaction is sure to fit, also for any other write, because a
+  tombstone or an expired key is a row that hides the former value;
 - some time after a burst of deletions. This covers what cannot be counted: the length of deleted values, and the bytes
   that were deleted before a restart. The wait grows with the tables, which bounds the cost.
 """
@@ -76,6 +77,8 @@ class DeadSpace:
         self._rows_count = files.deletions_count
         self._bytes = 0
         self._first_burst_at = self._last_burst_at = now if files.deletions_count else math.inf
+        self._has_writes = files.rows_count > 0
+        """Whether rows may have been written since the last compaction."""
 
     def note_written_out(self, deletions: Deletions, files: FileCounts, *, now: float) -> None:
         """Note deletions that have reached the files. RocksDB's own compactions may have dropped earlier ones."""
@@ -84,17 +87,20 @@ class DeadSpace:
         # Units that were only replaced do not count: the new ones make RocksDB compact by itself.
         units_bytes = (deletions.units_count - deletions.new_units_count) * UNIT_BYTES
         self._bytes = max(self._bytes + units_bytes, 0) + deletions.range_bytes
+        self._has_writes = self._has_writes or deletions.written_count > 0 or deletions.range_bytes > 0
         if not files.deletions_count:
-            self.clear()
+            self._forget_deletions()
         elif deletions.is_burst():
             self._first_burst_at, self._last_burst_at = min(self._first_burst_at, now), now
 
     def is_empty(self) -> bool:
         return not self._rows_count and not self._bytes and self._first_burst_at == math.inf
 
-    def is_due(self, *, size_bytes: int, is_disk_full: bool, now: float) -> bool:
-        """Return whether to compact tables of this size now."""
+    def is_due(self, *, size_bytes: int, is_disk_full: bool, has_room: bool, now: float) -> bool:
+        """Return whether to compact tables of this size now. `has_room` tells whether any compaction would fit."""
         wait_s = max(size_bytes / WAIT_BYTES_PER_S, WAIT_S_MIN)
+        if is_disk_full and has_room and self._has_writes:
+            return True
         return not self.is_empty() and (
             is_disk_full
             or DEAD_SHARE * self._rows_count > self._files.rows_count
@@ -103,6 +109,10 @@ class DeadSpace:
         )
 
     def clear(self) -> None:
-        """Note that a compaction covers all deletions so far."""
+        """Note that a compaction covers all writes so far."""
+        self._has_writes = False
+        self._forget_deletions()
+
+    def _forget_deletions(self) -> None:
         self._rows_count = self._bytes = 0
         self._first_burst_at = self._last_burst_at = math.inf

@@ -40,7 +40,9 @@ def with_three_levels(path: Path) -> Tables:
 
 
 def on_full_disk(tables: Tables, sync_log: Callable[[], object] = lambda: None) -> Compactions:
-    return Compactions(tables, sync_log=sync_log, threads=trio.CapacityLimiter(4), is_disk_full=lambda: True)
+    return Compactions(
+        tables, sync_log=sync_log, threads=trio.CapacityLimiter(4), is_disk_full=lambda: True, free_bytes=int
+    )
 
 
 async def delete_long_rows(tables: Tables, compactions: Compactions) -> None:

@@ -11,8 +11,8 @@ ROWS, WAIT_S = 1_000_000, 100
 SIZE = WAIT_S * WAIT_BYTES_PER_S
 
 
-def is_due(dead: DeadSpace, now: float, *, is_disk_full: bool = False) -> bool:
-    return dead.is_due(size_bytes=SIZE, is_disk_full=is_disk_full, now=now)
+def is_due(dead: DeadSpace, now: float, *, is_disk_full: bool = False, has_room: bool = True) -> bool:
+    return dead.is_due(size_bytes=SIZE, is_disk_full=is_disk_full, has_room=has_room, now=now)
 
 
 def test_a_cleanup_is_compacted_at_a_fifth_and_its_rest_after_a_wait() -> None:
@@ -24,6 +24,15 @@ def test_a_cleanup_is_compacted_at_a_fifth_and_its_rest_after_a_wait() -> None:
     assert not is_due(dead, 10_000, is_disk_full=True)
     dead.note_written_out(Deletions(10, 10), FileCounts(ROWS, 10), now=300)
     assert [is_due(dead, 399), is_due(dead, 400), is_due(dead, 300, is_disk_full=True)] == [False, True, True]
+
+
+def test_on_a_full_disk_any_write_is_compacted_once():
+    dead = DeadSpace(FileCounts(ROWS, 0), now=0)
+    for deletions, is_wanted in ((Deletions(), True), (Deletions(), False), (Deletions(written_count=1), True)):
+        dead.note_written_out(deletions, FileCounts(ROWS, 0), now=0)
+        assert [is_due(dead, 10_000), is_due(dead, 0, is_disk_full=True)] == [False, is_wanted]
+        assert not is_due(dead, 0, is_disk_full=True, has_room=False)
+        dead.clear()
 
 
 def test_bursts_that_never_end_do_not_put_off_the_compaction_for_ever() -> None:

@@ -50,6 +50,8 @@ UNSTORED_SHARE: Final = 4
 """A freeze begins when changed sections take this part of a memory that is nearly full."""
 DELETE_INTERVAL_S: Final = 10.0
 """A freeze also begins within this time after a large collection was deleted, so that its disk space is freed."""
+FULL_FREEZE_INTERVAL_S: Final = 5.0
+"""While the disk is full, changes wait at most this long for a freeze."""
 ALL_ROWS: Final = 1 << 60
 PACK_INTERVAL_S: Final = 5.0
 """Collections that were not used for so long are packed."""
@@ -328,6 +330,7 @@ class Pressure:
         self._writes = coordinator.writes
         self._freeze_soon = freeze_soon
         self._is_full = False
+        self._freeze_at = 0.0
         self._pace_at = 0.0
         self._rows_count = 0
         """How many rows the freeze had written when `_stalls_at` was set."""
@@ -360,8 +363,10 @@ class Pressure:
         """The shell has measured how much space is left."""
         limit = self._settings.min_free_disk
         was_full, self._is_full = self._is_full, bool(limit) and free_bytes < limit
-        if self._is_full and not was_full:
-            # A freeze deletes the log, and brings deletions to the tables, which makes room there.
+        # A freeze deletes the log, and brings deletions to the tables, which makes room there. Deletions are too short
+        # to fill the log, and expiries are not logged at all.
+        if self._is_full and (not was_full or (self._turn.now >= self._freeze_at and self._store.dirty.count())):
+            self._freeze_at = self._turn.now + FULL_FREEZE_INTERVAL_S
             self._freeze_soon()
         self._decide()
 
