@@ -200,18 +200,21 @@ class Disk:
         """The ends of the scans whose results were not reported yet."""
         self._threads = trio.CapacityLimiter(math.inf)
         """Each task uses one thread at most. It must not wait for other users of trio's default limiter."""
-        self._compactions = Compactions(
-            tables,
-            sync_log=log.sync,
-            threads=self._threads,
-            is_disk_full=is_disk_full,
-            free_bytes=lambda: self._free_bytes,
-        )
+        self._compactions = self._new_compactions(is_disk_full)
         self._is_quiet = False
         self._next_write: trio.Event | None = None
         self._free_bytes = free_disk_bytes(directory)
         self._keys_loaded_total = self._rows_written_total = self._rows_scanned_total = 0
         self._write_stalls_total = self._flushes_total = 0
+
+    def _new_compactions(self, is_disk_full: Callable[[], bool]) -> Compactions:
+        return Compactions(
+            self._tables,
+            sync_log=self._log.sync,
+            threads=self._threads,
+            is_disk_full=is_disk_full,
+            free_bytes=lambda: self._free_bytes,
+        )
 
     def obey(self, departures: Departures) -> None:
         """Write to the log now, and begin the other work."""
