@@ -169,7 +169,7 @@ def reset(request: Request) -> bytes:
     client.prefix = request.context.prefix_for(0)
     client.resp = 2
     client.set_reply_mode("on")
-    client.readonly = client.no_touch = False
+    client.readonly = client.no_touch = client.no_evict = False
     client.chosen_quorums = None
     client.takes_redirects, client.mode = True, request.context.modes.at(client.local_address)
     client.sync_options = NO_SYNC_OPTIONS

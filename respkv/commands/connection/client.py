@@ -140,8 +140,8 @@ def client_unpause(request: Request) -> bytes:
 
 @command("CLIENT|NO-EVICT <ON | OFF>", flags=_ADMIN, since="7.0.0")
 def client_no_evict(request: Request) -> bytes:
-    """Does nothing, because clients are not evicted."""
-    parse_choice(request.words[2], (b"ON", b"OFF"))
+    """Controls whether the connection is exempt from `maxmemory-clients`."""
+    request.connection.no_evict = parse_choice(request.words[2], (b"ON", b"OFF")) == b"ON"
     return OK
 
 
