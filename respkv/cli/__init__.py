@@ -25,6 +25,7 @@
 `ring_changes`      lets nodes leave, and first shows what would move
 `cut_off`           refuses to give up nodes that run behind a network partition
 `repair`            compares replicas, or has a node rebuilt
+`disconnect`        closes the connections of a user on all nodes
 `adopt`             makes copied or restored directories a cluster of their own
 `conf`              prints the files for configuration and deployment
 `conf_files`        lists these files

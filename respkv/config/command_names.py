@@ -55,7 +55,7 @@ cluster|flushslot cluster|getslotmigrations cluster|migrateslots cluster|migrati
 commandlog commandlog|get commandlog|help commandlog|len commandlog|reset delex delifeq digest failover hexpire
 hexpireat hexpiretime hgetdel hgetex hotkeys hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop hpersist
 hpexpire hpexpireat hpexpiretime hpttl hsetex httl increx lolwut memory|malloc-stats migrate move msetex pfdebug
-pfselftest psync replconf replicaof respkv|hot respkv|large respkv|late respkv|moment respkv|piece
+pfselftest psync replconf replicaof respkv|disconnect respkv|hot respkv|large respkv|late respkv|moment respkv|piece
 restore-asking save script|show sentinel
 sentinel|ckquorum sentinel|config sentinel|debug sentinel|failover sentinel|flushconfig sentinel|get-master-addr-by-name
 sentinel|get-primary-addr-by-name sentinel|help sentinel|info-cache sentinel|is-master-down-by-addr
@@ -87,6 +87,8 @@ AFTER_FORMAT_7: Final = frozenset({"respkv|hot", "respkv|large", "respkv|late"})
 """The known commands about which nodes of format 7 and earlier refuse a rule."""
 AFTER_FORMAT_8: Final = frozenset(_OF_MEMBERS.split())
 """The known commands about which nodes of format 8 and earlier refuse a rule."""
+AFTER_FORMAT_9: Final = frozenset({"respkv|disconnect"})
+"""The known commands about which release 0.9.0 refuses a rule."""
 KNOWN_CONTAINERS: Final = frozenset(name.partition("|")[0] for name in KNOWN_COMMANDS if "|" in name)
 """The known commands that have subcommands."""
 FURTHER_CATEGORIES: Final = ("array", "json", "search", "timeseries", "bloom", "cuckoo", "cms", "topk", "tdigest")
@@ -112,6 +114,12 @@ _LEFT_OUT: Final = {
 def is_known_command(name: str) -> bool:
     """Return whether some server has a command or subcommand with this name, which is in small letters."""
     return name in KNOWN_COMMANDS or _OF_MODULE.fullmatch(name) is not None
+
+
+def unknown_in_format(number: int) -> frozenset[str]:
+    """Return the known commands about which the first release of a format refuses a rule, from format 4 on."""
+    later = {6: AFTER_FORMAT_6, 7: AFTER_FORMAT_7, 8: AFTER_FORMAT_8, 9: AFTER_FORMAT_9}
+    return frozenset[str]().union(*(names for last, names in later.items() if number <= last))
 
 
 def why_left_out(name: bytes) -> str:

@@ -5,6 +5,7 @@
 `sentinel` has SENTINEL, and `masters` decides which nodes it names. `failover` moves a leader for it, and
 `sentinel_admin` has the subcommands that manage a Sentinel.
 `top_keys` has RESPKV HOT and LARGE, and `top_reports` their replies.
+`disconnect` has RESPKV DISCONNECT.
 `members` and `databases` summarize the state of the members and of the databases.
 `outlook` adds margins, memory and indexes to STATUS, and `margins` computes how many nodes a database can lose.
 `sharing` says which data depends on a single machine.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
+from typing import Any
 
 from respkv.cluster.members import MemberState, MemberView
 from respkv.cluster.overview import decode_overview
@@ -24,12 +25,13 @@ from respkv.config.ports import SHARD
 from respkv.config.settings import Settings
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
-from respkv.errors import ClientError
+from respkv.errors import ClientError, as_text
 from respkv.ids import NodeId
 from respkv.placement.moves import regional_moves
 from respkv.placement.ring import BOTH, COPY
 from respkv.repair.rebalancing.moving import progress_of
 from respkv.repair.rebalancing.partition_transfer import sources_needed
+from respkv.transport.rpc_methods import UNKNOWN_RPC, Answers
 
 
 def members_by_id(context: Context) -> dict[NodeId, MemberView]:
@@ -40,6 +42,14 @@ def members_by_id(context: Context) -> dict[NodeId, MemberView]:
         member.address.node: member
         for member in sorted(found, key=lambda member: (member.address.host, member.address.port))
     }
+
+
+def why_unanswered(node: NodeId, answers: Answers[Any]) -> str:
+    """Say why a member has given no good answer to an RPC that was meant for all."""
+    if node in answers.errors:
+        text = as_text(answers.errors[node]).strip().partition(" ")[2]
+        return "it runs an earlier release" if answers.errors[node] == UNKNOWN_RPC else text
+    return "it did not answer in time" if node in answers.missing else "it is down"
 
 
 def near_members(context: Context) -> dict[NodeId, MemberView]:

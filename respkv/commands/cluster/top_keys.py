@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from respkv.commands.cluster.members import find_node, members_by_id, ports_for
+from respkv.commands.cluster.members import find_node, members_by_id, ports_for, why_unanswered
 from respkv.commands.cluster.top_reports import (
     COUNT_DEFAULT,
     COUNT_MAX,
@@ -29,7 +29,7 @@ from respkv.config.quoting import printable
 from respkv.databases import database_of, shown
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
-from respkv.errors import ClientError, PeerProtocolError, as_text
+from respkv.errors import ClientError, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.keyspace.heat import NAME_BYTES_MAX, Counter
 from respkv.placement.ring import Placement
@@ -198,14 +198,8 @@ def _check_partitions(context: Context, keys: list[Counter] | list[Measured]) ->
 
 def _gaps(context: Context, replies: Answers[T]) -> list[Gap]:
     """Return which members have given no answer, and why."""
-    gaps = []
-    for node in dict.fromkeys([*members_by_id(context), *replies.nodes]):
-        if node in replies.errors:
-            text = as_text(replies.errors[node]).strip().partition(" ")[2]
-            gaps.append(Gap(node, "it runs an earlier release" if text == "unknown call" else text))
-        elif node not in replies.good:
-            gaps.append(Gap(node, "it did not answer in time" if node in replies.missing else "it is down"))
-    return gaps
+    nodes = dict.fromkeys([*members_by_id(context), *replies.nodes])
+    return [Gap(node, why_unanswered(node, replies)) for node in nodes if node not in replies.good]
 
 
 def _replicas(context: Context, partition: int) -> list[NodeId]:

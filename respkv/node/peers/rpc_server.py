@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 
 from respkv.cluster.state import SPREAD_CONFIG
+from respkv.commands.cluster.disconnect import DISCONNECT
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.rpc import DISK_BUSY, WAITS
 from respkv.engine.forwarded import COMMANDS
@@ -19,7 +20,9 @@ from respkv.pubsub.subscriptions import SUBSCRIPTIONS
 from respkv.transport.rpc_methods import UNKNOWN_RPC, RpcHandler
 from respkv.transport.steps import RpcRequest
 
-AT_ONCE = frozenset((SPREAD_CONFIG.name, WAITS.name, ANSWERED.name, SUBSCRIPTIONS.name, SUMMARIES.name, POSITION.name))
+AT_ONCE = frozenset(
+    each.name for each in (SPREAD_CONFIG, WAITS, ANSWERED, SUBSCRIPTIONS, SUMMARIES, POSITION, DISCONNECT)
+)
 """RPCs that do not wait for earlier requests, even if those need the disk."""
 
 

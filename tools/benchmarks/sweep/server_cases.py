@@ -93,7 +93,7 @@ LEFT_OUT = {
     "Its work goes on in the background. `--backups` and `--repair` measure that": (
         "SAVE BGSAVE SYNC REPLCONF RESPKV|MOMENT RESPKV|PIECE RESPKV|LATE RESPKV|REPAIR"
     ),
-    "It ends, holds or takes over connections": "QUIT SHUTDOWN MONITOR CLIENT|PAUSE DEBUG",
+    "It ends, holds or takes over connections": "QUIT SHUTDOWN MONITOR CLIENT|PAUSE DEBUG RESPKV|DISCONNECT",
     "It watches the traffic for seconds": "RESPKV|HOT",
     "It changes the members, leaders or format of the cluster": (
         "CLUSTER|MEET CLUSTER|FORGET CLUSTER|RESET CLUSTER|BUMPEPOCH SENTINEL|FAILOVER SENTINEL|RESET RESPKV|REBUILD "
