@@ -75,11 +75,6 @@ def possible_users(orders: Iterable[Sequence[Command]]) -> set[User]:
     return possible
 
 
-def _as_meant(reply: object) -> object:
-    """An error that only names the nodes that will get a change by gossip promises as much as OK."""
-    return b"OK" if "not confirmed by" in str(reply) else reply
-
-
 def _user_in(reply: Any) -> User:
     """Read a reply to ACL GETUSER."""
     if reply is None:
@@ -139,7 +134,6 @@ class Access:
         self._desk.tell(f"two commands are sent at once, with the links {cut} cut")
         network.cut(cut, breaks=True)
         replies = self._desk.send_at_once([(host, self._line(rules)) for host, rules in zip(hosts, both, strict=True)])
-        replies = list(map(_as_meant, replies))
         network.mend(cut, breaks=True)
         if not any(map(is_success, replies)) or "NOQUORUM" in map(code_of, replies):
             raise BrokenPromiseError(f"refused: a majority answers {replies}")
@@ -194,7 +188,7 @@ class Access:
 
     def _command(self, host: Host, rules: str, *, has_majority: bool = True) -> Command:
         is_local = self._rng.random() < 0.5
-        reply = _as_meant(self._desk.command(host, self._line(rules), is_local=is_local))
+        reply = self._desk.command(host, self._line(rules), is_local=is_local)
         is_emergency = rules == DELETE or (rules == RESET and is_local)
         if (code := code_of(reply)) != (expected := "" if has_majority else "TIMEOUT" if is_emergency else "NOQUORUM"):
             raise BrokenPromiseError(f"refused: n{host.index} answers {code or 'OK'}, and not {expected or 'OK'}")

@@ -26,6 +26,7 @@ from respkv.simulation.operator_promises import (
     meant,
     passwords_in,
 )
+from respkv.simulation.small_steps import purges_early
 from respkv.simulation.world import World
 
 PAUSES_S: Final = (0.02, 0.5, 1.5)
@@ -37,6 +38,8 @@ WRONG_KINDS: Final = ("stale", "stale", "empty", "sample", "other", "foreign", "
 """`other` and `foreign` are the files of another cluster. With `foreign` ones, the node reaches no member. That
 cluster may have no password."""
 OTHER_PASSWORD: Final = "p999"
+_SHORT_LIVED: Final = "shop"
+"""Begins the names of the users that an action creates and deletes."""
 _DEFAULT: Final = f"{USER}default"
 _CONSTANT: Final = {"tombstone-grace": "61", **ADMIN}
 """With these lines, no rollout removes all directives or all users. That would count as a missing file."""
@@ -207,6 +210,8 @@ class OperatorRun:
         for line, due in self._intentions.due.items():
             self._wait_for_edit(line, due, self._members)
         self._intentions.due.clear()
+        if _SHORT_LIVED in (names := str(self._desk.ask_all(self._members, "ACL USERS"))):
+            raise BrokenPromiseError(f"revoked: a deleted user has returned: {names}")
         for index, view in views.items():
             if OTHER_PASSWORD in view.values[PASSWORD] and not self._may_keep_other_password:
                 raise BrokenPromiseError(f"open: n{index} keeps the password of another cluster")
@@ -303,8 +308,13 @@ class OperatorRun:
         self._new_user().revoke()
 
     def _new_user(self) -> Access:
+        """In some seeds, the commands for this user also purge the deletions of earlier ones."""
         self._make_whole()
-        return Access(self._world, self._desk, self._rng, name=f"shop{len(self._desk.story)}")
+        for host in self._members[:2] if purges_early(self._world.scenario) else ():
+            name = f"{_SHORT_LIVED}{len(self._desk.story)}"
+            self._desk.command(host, f"ACL SETUSER {name} on")
+            self._desk.command(host, f"ACL DELUSER {name}")
+        return Access(self._world, self._desk, self._rng, name=f"{_SHORT_LIVED}{len(self._desk.story)}")
 
     # --- Files.
 

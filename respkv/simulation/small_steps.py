@@ -9,6 +9,7 @@ from typing import Final
 
 from respkv.background import pace
 from respkv.backup import large_rows, range_merge
+from respkv.commands.server import user_changes
 from respkv.commands.sorted_sets import slices as range_slices
 from respkv.datatypes import comparison
 from respkv.datatypes.elements import directory, runs, sections
@@ -53,6 +54,11 @@ PAGING: Final = (
 """(module, name of a constant, the field of `Paging` that replaces it)."""
 
 
+def purges_early(scenario: Scenario) -> bool:
+    """Return whether two deleted users are enough for a purge."""
+    return random.Random(f"deleted users {scenario.seed}").random() < 0.5
+
+
 @contextmanager
 def drawn_sizes(scenario: Scenario) -> Iterator[None]:
     """Set the constants that a scenario has drawn."""
@@ -62,6 +68,8 @@ def drawn_sizes(scenario: Scenario) -> Iterator[None]:
     drawn.append((sections, "CELLS_MAX", scenario.section_cells))
     if random.Random(f"long values {scenario.seed}").random() < 0.5:
         drawn.append((runs, "LONG_CELLS_MIN", scenario.section_cells + 1))
+    if purges_early(scenario):
+        drawn.append((user_changes, "DELETIONS_KEPT_MAX", 1))
     if scenario.slice_members:
         drawn.append((range_slices, "MEMBERS_MAX", scenario.slice_members))
     if scenario.paging is not None:
