@@ -13,6 +13,28 @@ from respkv import __version__
 MARK: Final = "#!since"
 _CONDITION: Final = re.compile(rf"\s*{MARK}[ \t]+([0-9]{{1,9}}(?:\.[0-9]{{1,9}}){{2}})[ \t]+")
 
+FIRST_RELEASES: Final = {
+    "0.4.0": "cluster-gateway region write-regions",
+    "0.6.0": """
+        archive-retention archive-url cluster-announce-sentinel-port cluster-announce-shard-port
+        cluster-announce-standalone-port cluster-message-gossip-perc lazyexpire-nested-arbitrary-keys max-dead-keys-size
+        min-downtime repl-rdb-channel sentinel-port shard-port standalone-port use-exit-on-panic watchdog-period""",
+    "0.7.0": """
+        close-on-timeout cluster-secret-previous dbN-shards load-threads machine-name search-cursor-max-idle
+        search-default-dialect search-index-cursor-limit search-max-aggregate-results search-max-search-results
+        sigterm-waits-for-peers transactions-in-any-order""",
+    "0.8.0": "edit-quorum hold-format",
+    "0.9.0": "change-stream-database change-stream-size dbN-change-stream dbN-pipeline-order",
+}
+"""The directives that each release after 0.3.0 has added. `tests/upgrades/test_going_back.py` checks this table."""
+
+
+def condition_for(name: str, *, oldest_release: str) -> str:
+    """Return what must precede the line of a directive, so that a release and all later ones start with it."""
+    general = re.sub("^db[0-9]+-", "dbN-", name)
+    first = next((release for release, names in FIRST_RELEASES.items() if general in names.split()), "")
+    return f"{MARK} {first} " if release_numbers(first) > release_numbers(oldest_release) else ""
+
 
 def condition_of(line: str) -> str:
     """Return the mark and the release at the start of a line, with their blanks, or an empty string."""

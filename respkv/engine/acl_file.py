@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from respkv.engine.users import NO_CHANNELS, SELECTORS_MAX, User, checked_name, new_user
+from respkv.engine.users import NEWER, NO_CHANNELS, SELECTORS_MAX, User, checked_name, new_user
 from respkv.errors import ClientError
 
 ERRORS_SHOWN_MAX: Final = 200
@@ -65,4 +65,15 @@ def _user_of(words: list[bytes], *, channels: bytes) -> tuple[str, User]:
     # The rules would become a part of the name, which the log and `respkv status` show.
     if ">" in name and not name.isprintable():
         raise ClientError("The username runs into a password. Put plain spaces between the words")
-    return name, new_user(words[1], channels=channels).with_rules(words[2:], channels=channels, is_logged=True)
+    return name, new_user(words[1], channels=channels).with_rules(
+        _unwrapped(words[2:]), channels=channels, is_logged=True
+    )
+
+
+def _unwrapped(rules: list[bytes]) -> list[bytes]:
+    """Restore the rules that ACL SAVE has hidden from earlier releases, as key patterns right before `resetkeys`."""
+    result, is_discarded = [], False
+    for rule in reversed(rules):
+        result.append(rule.removeprefix(NEWER) if is_discarded else rule)
+        is_discarded = rule == b"resetkeys" or result[-1] != rule
+    return result[::-1]
