@@ -92,6 +92,8 @@ class Sampler:
         """Whether `enable-debug-command` allows to cut the network between nodes."""
         self.costs: list[Cost] = []
         self._clients: dict[tuple[str, int, int], Any] = {}
+        self._silent: set[tuple[str, int]] = set()
+        """The addresses that have failed since this sample began. Each further try could take the whole timeout."""
         self._quorums: tuple[Any, ...] = ()
         self._quorums_since = 0.0
         self._predicted_at = 0.0
@@ -114,10 +116,12 @@ class Sampler:
         """Run a command on the first node that answers. Raises one of `FAILURES` if none does."""
         known = [(node.host, node.port) for node in in_asking_order(self.nodes, answering=self.history.latest)]
         problems: list[Exception] = []
-        for place in list(dict.fromkeys([(self.address.host, self.address.port), *known]))[:ATTEMPTS_MAX]:
+        places = dict.fromkeys([(self.address.host, self.address.port), *known])
+        for place in sorted(places, key=self._silent.__contains__)[:ATTEMPTS_MAX]:
             try:
                 return self.client_of(*place, database).execute_command(*words)
             except (redis.ConnectionError, redis.TimeoutError, OSError) as error:
+                self._silent.add(place)
                 problems.append(error)
         raise problems[0]
 
@@ -137,6 +141,7 @@ class Sampler:
 
     async def refresh(self) -> None:
         first: Status | None = None
+        self._silent = set()
         try:
             first = await trio.to_thread.run_sync(self._read_view, self.ask)
         except FAILURES as error:
@@ -145,7 +150,8 @@ class Sampler:
         async with trio.open_nursery() as nursery:
             # Nodes that the first one considers down are asked, too. They may only be cut off from it.
             for node in first.nodes if first else self.nodes:
-                nursery.start_soon(self._read_node, node, readings)
+                if (node.host, node.port) not in self._silent:
+                    nursery.start_soon(self._read_node, node, readings)
         if first is not None:
             self._show(await trio.to_thread.run_sync(self._with_other_views, first, readings))
         now = time.time_ns() / 1e9

@@ -17,7 +17,7 @@ const CHARTS = [
   ["Data on all disks", bytes, { disk_bytes: "log and RocksDB" }],
   ["Free disk", bytes, { free_disk_bytes: "on the node with the least" }],
   ["Repairs per second", count, { read_repairs: "read repair", keys_repaired: "anti-entropy" }],
-  ["Write conflicts", count, { siblings: "keys with siblings", merges: "merges/s" }],
+  ["Write conflicts", count, { siblings: "keys with siblings" }],
 ];
 
 let series = { time: [] }, events = [], charts = [];
