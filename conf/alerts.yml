@@ -165,10 +165,10 @@ groups:
           runbook: docs/reference/limits.md
 
       - alert: RespkvCertificateExpires
-        expr: respkv_certificate_expires_in_seconds < 14 * 86400
+        expr: respkv_certificate_is_late == 1
         labels: { severity: warning }
         annotations:
-          summary: A certificate of node {{ $labels.node }} expires within 14 days
+          summary: A certificate of node {{ $labels.node }} or its CA expires soon
           description: Renew it.
           runbook: docs/security.md#renew-certificates
 

@@ -32,7 +32,7 @@ class Risk(NamedTuple):
 def risks_in(status: Status, fields: Mapping[str, str]) -> list[Risk]:
     """Judge the replies of one node to RESPKV STATUS and INFO."""
     members = [_with_own_certificate(node, fields) for node in status.nodes if not node.has_left]
-    texts = expiry_problems(members, within_s=RETURN_S)
+    texts = expiry_problems(node for node in members if (node.certificate_left_s or 0) <= RETURN_S)
     for word in ("renewal", "rewrite"):
         names = show_names(node.name for node in members if word in node.unfinished.split(","))
         if names:

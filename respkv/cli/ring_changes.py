@@ -270,6 +270,8 @@ def recover(
     if linearizable := [database.number for database in status.databases if database.is_linearizable]:
         risk = "Acknowledged writes may be lost: a lock may get a second holder, and a fencing token may be given twice"
         parts.append(warning(f"this ends the promise of linearizable {show_databases(linearizable)}. {risk}"))
+    revived = "A password that was removed, or a user that was deleted, while the remaining nodes were out of reach"
+    parts.append(warning(f"this may undo changes of users. {revived} can be valid again. Check ACL LIST afterwards"))
     done = "The cluster goes on without them, and new nodes can join: respkv status" + forgetting(lost)
     question = "Are they lost for ever, and not just out of reach?"
     return Proposal(parts, question, command, done, lost.nodes)

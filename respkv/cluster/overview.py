@@ -19,6 +19,7 @@ SIGNIFICANT_BITS: Final = 7
 SET_ASIDE_MIB_MAX: Final = 9_999_999
 _SET_ASIDE: Final = re.compile(r"([0-9]{1,7})([rk])")
 """MiB, and whether the data is redundant or must be kept. Release 0.7.0 neither publishes nor reads this part."""
+CERTIFICATE_WARNING_S_MAX: Final = 14 * 86400
 COMPILED: Final = "compiled"
 INTERPRETED: Final = "interpreted"
 DISABLED: Final = "disabled"
@@ -48,6 +49,8 @@ class Overview(NamedTuple):
     """COMPILED, INTERPRETED or DISABLED. None if the node publishes neither this nor its start."""
     certificate_expires_unix_s: int = 0
     """When the first certificate that it needs expires. 0 without TLS, and from releases up to 0.8.0."""
+    certificate_warning_s: int = CERTIFICATE_WARNING_S_MAX
+    """How long before that a warning is due. Release 0.9.0 neither publishes nor reads this part."""
 
 
 def mark_of_index(place: tuple[int, bytes]) -> str:
@@ -67,17 +70,19 @@ def encode_overview(overview: Overview) -> str:
     parts = [sizes, ",".join(sorted(building)[:MARKS_MAX]), ",".join(sorted(lacking)[:MARKS_MAX])]
     set_aside = f"{min(math.ceil(set_aside_bytes / 2**20), SET_ASIDE_MIB_MAX)}{'r' if is_redundant else 'k'}"
     parts += [set_aside if set_aside_bytes else "", f"{started_s}{code[0]}" if code else "", str(expires_s or "")]
-    return ";".join(parts)
+    return ";".join([*parts, str(overview.certificate_warning_s)] if expires_s else parts)
 
 
 def decode_overview(text: object) -> Overview | None:
-    sizes, building, lacking, set_aside, start, expiry, *_ = f"{text};;;;;".split(";")
+    sizes, building, lacking, set_aside, start, expiry, warning, *_ = f"{text};;;;;;".split(";")
     if (numbers := decode_numbers(sizes, count=4)) is None:
         return None
     used, used_max, process, process_max = numbers
     overview = Overview(used, used_max, process, process_max, _marks_in(building), _marks_in(lacking))
     if expires := decode_numbers(expiry, count=1):
         overview = overview._replace(certificate_expires_unix_s=expires[0])
+    if warning_s := decode_numbers(warning, count=1):
+        overview = overview._replace(certificate_warning_s=warning_s[0])
     if found := _START.fullmatch(start):
         overview = overview._replace(started_unix_s=int(found[1]), code=_CODES.get(found[2]))
     if found := _SET_ASIDE.fullmatch(set_aside):

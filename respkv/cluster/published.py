@@ -118,8 +118,8 @@ CROSS_SLOT = "cross-slot"
 HOLD = "hold"
 PROTECTION = "protection"
 """WORD,WORD: `password` if only its own `requirepass` protects it, `revoked` if that was replaced on another node,
-`rewrite` if a changed password, secret or TLS directive is not in its file, and `files` if its files differ from those
-of other members. Missing as long as none was true."""
+`rewrite` if a changed password, secret or TLS directive is not in its file, `revoked-line` if a user's line there has a
+revoked password, and `files` if its files differ from those of other members. Missing as long as none was true."""
 LOWEST_W = "lowest_w"
 """NOW,SEEN: the lowest W that is in force on it, and the lowest that it has seen
 (see `repair.rebuilding.lowest_quorums`)."""
@@ -131,7 +131,7 @@ ARCHIVE_ROLE = "archive_role"
 """ROLE,URL_DIGEST,CLAIM,START (see `engine.archiving`). CLAIM is 1 while RESPKV CLAIM-ARCHIVE is in force, and START is
 `Report.starts_ms`. Release 0.6.0 ignores it."""
 OVERVIEW = "overview"
-"""USED,MAX,PROCESS,MAX;MARK,...;MARK,...;SET_ASIDE;START;EXPIRY: see `cluster.overview`. New in release 0.7.0."""
+"""USED,MAX,PROCESS,MAX;MARK,...;MARK,...;SET_ASIDE;START;EXPIRY;WARNING: see `cluster.overview`. New in 0.7.0."""
 RANKS = "ranks"
 """DATABASE:RANK,...: see `cluster.ranks`. Missing until the node first steps down. Release 0.6.0 ignores it."""
 ID_DIGITS = 8

@@ -54,6 +54,8 @@ class ConfLines:
     """The directives that CONFIG SET has changed since the start. CONFIG REWRITE writes them to the file."""
     saved_protection: list[str] | None = None
     """The password, secrets and certificates that the files name, from the first CONFIG SET until CONFIG REWRITE."""
+    may_be_outdated: bool = False
+    """Whether these lines would cause a warning that ends once the files are updated. They are then read again."""
     disputed: list[str] = field(default_factory=list)
     """The lines for the warning of `respkv status`: not in force, and lost, waiting, or different on other members."""
 

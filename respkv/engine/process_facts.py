@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import PurePath
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from respkv.cluster.overview import INTERPRETED
 from respkv.config.settings import Settings
@@ -50,6 +50,9 @@ class TlsContexts(Protocol):
     @property
     def expires_unix_s(self) -> int: ...
 
+    @property
+    def warning_s(self) -> int: ...
+
     def first_to_expire(self, role: str) -> Certificate | None: ...
 
 
@@ -71,6 +74,14 @@ class LinkGuard(Protocol):
 
     def check(self) -> None:
         """Apply changed directives to the open links, and count these for INFO."""
+
+
+class Reread(NamedTuple):
+    """What a restart would read from the configuration files."""
+
+    settings: Settings
+    users: Mapping[str, bytes]
+    """The rules of each user."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -104,6 +115,10 @@ class ProcessFacts:
     """The absolute path of `config`."""
     config: TextFile | None = None
     aclfile: TextFile | None = None
+    arguments: list[str] = field(default_factory=list)
+    """The command line, with which a restart would read the configuration."""
+    reread: Reread | None = None
+    """None unless `ConfLines.may_be_outdated` asks for it, and the files are valid."""
     certificates: Certificates | None = None
     link_guard: LinkGuard | None = None
     damages: list[str] = field(default_factory=list)

@@ -15,6 +15,7 @@
 `hang_ups`      asks the kernel when a client has closed its connection.
 `unix_socket`   listens on the Unix socket, and removes its file.
 `peers`         has the connections between nodes; `links` dials them, and `names` looks up their hosts.
+`rereading`     reads the configuration files again, while a warning depends on them.
 `link_guard`    applies a changed secret, `tls-cluster` or certificate to the open links.
 `tls`           reads certificates and encrypts connections; `tls_port` accepts them.
 `x509`          reads the expiry, the serial number and the issuer of certificates.

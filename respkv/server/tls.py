@@ -48,6 +48,8 @@ class Contexts(NamedTuple):
     """The node's certificates as `server` and as `client`, and those that it trusts as `ca`."""
     expires_unix_s: int
     """When the first of the node's certificates or of their issuers expires. 0 without TLS."""
+    warning_s: int
+    """How long before that the first of them is late."""
 
     def first_to_expire(self, role: str) -> x509.Certificate | None:
         return min(self.loaded.get(role, ()), default=None)
@@ -102,13 +104,15 @@ def _expiry_text(settings: Settings, directive: str, certificate: x509.Certifica
 def _contexts(settings: Settings) -> Contexts:
     found = _read_files(settings)
     own = {role: chain[:1] for role, chain in found.items() if role != "ca"}
-    expiries = [x509.chain_expiry(each, found[role][1:] + found["ca"]) for role in own for each in own[role]]
+    needed = [link for role in own for each in own[role] for link in x509.chain_of(each, found[role][1:] + found["ca"])]
+    expires_at = min([each.expires_at for each in needed], default=0)
     return Contexts(
         clients=_context(settings, ssl.PROTOCOL_TLS_SERVER, VERIFY_MODES[settings.tls_auth_clients]),
         nodes=_context(settings, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_REQUIRED),
         links=_context(settings, ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED),
         loaded=found | own,
-        expires_unix_s=max(min(expiries), 1) if expiries else 0,
+        expires_unix_s=max(expires_at, 1) if needed else 0,
+        warning_s=max([0, *(expires_at - each.late_at for each in needed)]),
     )
 
 

@@ -13,6 +13,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
 
+from respkv.cluster.overview import CERTIFICATE_WARNING_S_MAX
+
+LATE_SHARE = 4
+"""A certificate is late in this last part of its lifetime."""
 _PEM = re.compile(rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----([^-]*)-----END")
 _REHASHED_NAME = re.compile(r"[0-9a-f]{8}\.\d+")
 _VERSION_TAG = 0xA0
@@ -30,18 +34,24 @@ class Certificate(NamedTuple):
     issuer: bytes
     subject: bytes
     """The names, in DER."""
+    starts_at: int = 0
+
+    @property
+    def late_at(self) -> int:
+        """When it should have been renewed. That usually happens after two thirds of its lifetime."""
+        return self.expires_at - min((self.expires_at - self.starts_at) // LATE_SHARE, CERTIFICATE_WARNING_S_MAX)
 
 
-def chain_expiry(certificate: Certificate, issuers: Iterable[Certificate]) -> int:
-    """Return when a certificate or one of its issuers expires, in unix seconds.
+def chain_of(certificate: Certificate, issuers: Iterable[Certificate]) -> list[Certificate]:
+    """Return a certificate and its issuers.
 
     A file of CAs may hold unrelated and outdated ones. So only issuers count, and of those with one name the last.
     """
     by_subject = {each.subject: each for each in sorted(issuers)}
-    expires_at = certificate.expires_at
-    while issuer := by_subject.pop(certificate.issuer, None):
-        certificate, expires_at = issuer, min(expires_at, issuer.expires_at)
-    return expires_at
+    chain = [certificate]
+    while issuer := by_subject.pop(chain[-1].issuer, None):
+        chain.append(issuer)
+    return chain
 
 
 def certificates_in(text: bytes) -> list[Certificate]:
@@ -74,16 +84,20 @@ def _parse(der: bytes) -> Certificate:
     signed_part = _elements(_elements(der)[0][1])[0][1]
     fields = [content for tag, content in _elements(signed_part) if tag != _VERSION_TAG]
     serial, _algorithm, issuer, validity, subject = fields[:5]
-    tag, not_after = _elements(validity)[1]
-    if tag == _UTC_TIME_TAG:
-        not_after = (b"19" if not_after >= b"50" else b"20") + not_after
-    expiry = datetime.strptime(not_after.decode(), "%Y%m%d%H%M%SZ").replace(tzinfo=UTC)
+    not_before, not_after = _elements(validity)
     return Certificate(
-        expires_at=int(expiry.timestamp()),
+        expires_at=_unix_s(*not_after),
+        starts_at=_unix_s(*not_before),
         serial=serial.lstrip(b"\0").hex().upper() or "0",
         issuer=issuer,
         subject=subject,
     )
+
+
+def _unix_s(tag: int, text: bytes) -> int:
+    if tag == _UTC_TIME_TAG:
+        text = (b"19" if text >= b"50" else b"20") + text
+    return int(datetime.strptime(text.decode(), "%Y%m%d%H%M%SZ").replace(tzinfo=UTC).timestamp())
 
 
 def _elements(der: bytes) -> list[tuple[int, bytes]]:

@@ -67,6 +67,7 @@ def test_a_node_must_be_able_to_return():
     assert said(certificate_left_s=15 * DAY_S) == ("", "")
     obstacle, warned = said(certificate_left_s=13 * DAY_S)
     assert (obstacle, f"[WARN] {subject} expires soon, the first in 13d00h" in warned) == ("", True)
+    assert said(certificate_left_s=2 * DAY_S, certificate_warning_s=DAY_S) == ("", "")
     assert all(f"{subject} expires soon" in text for text in said(certificate_left_s=60))
     assert all(f"{subject} has expired" in text for text in said(certificate_left_s=0))
     assert "cannot be renewed" in said(unfinished="renewal")[0]

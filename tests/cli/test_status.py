@@ -8,6 +8,7 @@ from respkv.cli.output import print_parts
 from respkv.cli.status import code_notes, exit_code, headline, table
 from respkv.cli.status_warnings import release_notes, warnings
 from respkv.cluster.advice import IF_FOUNDER_GONE, IF_GONE
+from respkv.cluster.published import HOLD
 from respkv.commands.cluster.reports import Cluster, Memory, Node, Status
 from tests.support.command_line import respkv
 
@@ -205,10 +206,11 @@ def test_a_node_that_has_left_may_be_stopped(capsys: pytest.CaptureFixture[str])
 
 
 def test_a_hint_names_the_nodes_of_each_release_while_they_are_mixed() -> None:
-    def notes(*releases: tuple[str | None, int | None]) -> list[str]:
+    def notes(*releases: tuple[str | None, int | None], unfinished: str = HOLD) -> list[str]:
         status = status_of(*["up"] * len(releases))
         for index, (release, newest) in enumerate(releases):
-            status.nodes[index] = msgspec.structs.replace(status.nodes[index], release=release, newest_format=newest)
+            changes = {"release": release, "newest_format": newest, "unfinished": "" if index else unfinished}
+            status.nodes[index] = msgspec.structs.replace(status.nodes[index], **changes)
         return [line.plain for line in release_notes(status)]
 
     old, new, unknown = ("0.1.0", 2), ("0.2.0", 3), (None, None)
@@ -218,6 +220,8 @@ def test_a_hint_names_the_nodes_of_each_release_while_they_are_mixed() -> None:
     ]
     assert notes(new, ("0.2.1", 3)) == ["[INFO] releases are mixed: 0.2.0 on n0; 0.2.1 on n1"]
     assert notes(("0.10.0", 9), ("0.9.0", 9)) == ["[INFO] releases are mixed: 0.9.0 on n1; 0.10.0 on n0"]
+    assert notes(new, old, unfinished="")[1].startswith("[INFO] the switch to format 3 is not held. Once all nodes")
+    assert len(notes(("0.1.1", 2), old, unfinished="")) == 1
     assert "reports no releases" in notes(unknown, unknown)[0]
 
 

@@ -1,16 +1,21 @@
 """What the console and the metrics conclude from the views of simulated nodes."""
 
 from itertools import product
+from types import SimpleNamespace
 
 import msgspec
 import pytest
+import redis
 import trio
 import trio.testing
+from msgspec.structs import replace
 
 from respkv.cli.console.exposition import exposition
 from respkv.cli.console.sampler import Sampler
 from respkv.cli.console.verdict import judge
 from respkv.cli.console.views import is_covered, joined, unanswered
+from respkv.cli.link_warnings import link_warnings
+from respkv.cli.status_warnings import voter_notes
 from respkv.client.connection import Address
 from respkv.commands.cluster.reports import Status
 from tests.simulation.scene import Scene, both_ways
@@ -105,6 +110,46 @@ def test_a_sample_that_fails_is_reported_once_and_the_next_one_is_taken(capsys):
     trio.run(sample_for, 5, clock=trio.testing.MockClock(autojump_threshold=0))
     assert (sampler.count, sampler.problem) == (3, "a sample has failed: KeyError('unexpected')")
     assert capsys.readouterr().err.count("Traceback") == 1
+
+
+@pytest.mark.slow
+def test_a_node_that_hangs_is_asked_once_for_each_sample():
+    scene, asked = Scene(), []
+    nodes = picture_of(scene, 0).status.nodes
+
+    class Simulated(Sampler):
+        def client_of(self, host, port, database=0):
+            asked.append((host, port))
+            if (host, port) == (nodes[0].host, nodes[0].port):
+                raise redis.TimeoutError
+            return SimpleNamespace(execute_command=lambda *words: scene.ask(1, " ".join(words))[0])
+
+    sampler = Simulated(Address(nodes[0].host, nodes[0].port))
+    sampler.picture = picture_of(scene, 0)
+    assert [sampler.ask("PING") for _ in range(3)] == [b"PONG"] * 3
+    assert asked.count((nodes[0].host, nodes[0].port)) == 1
+
+
+@pytest.mark.slow
+def test_the_alert_and_status_agree_about_late_certificates():
+    status = picture_of(Scene(), 0).status
+    for index, left_s in enumerate([3000, 900]):
+        status.nodes[index] = replace(status.nodes[index], certificate_left_s=left_s, certificate_warning_s=1000)
+    late = metrics(joined([status]), "certificate_is_late")
+    assert [line.rpartition(" ")[2] for line in late] == ["0.0", "1.0"]
+    (line,) = link_warnings(status)
+    assert line.plain.startswith(f"[WARN] the certificate of {status.nodes[1].name} or its CA expires soon")
+
+
+@pytest.mark.slow
+def test_status_names_the_one_of_two_nodes_without_which_users_cannot_change():
+    scene = Scene(nodes=2)
+    (note,) = voter_notes(picture_of(scene, 0).status)
+    needed = [scene.process(index).me[:8] in note.plain for index in range(2)].index(True)
+    scene.cut(*both_ways(0, 1), breaks=True)
+    scene.run(10)
+    assert scene.ask(needed, "ACL SETUSER shop on") == [b"OK"]
+    assert "NOQUORUM" in str(scene.ask(1 - needed, "ACL SETUSER other on")[0])
 
 
 @pytest.mark.slow

@@ -136,7 +136,7 @@ def test_memory_and_indexes_are_shown_as_the_nodes_publish_them(monkeypatch):
 
 def test_the_largest_overview_can_be_published():
     marks = [mark_of_index((0, b"%d" % number)) for number in range(200)]
-    times = {"started_unix_s": 10**12 - 1, "certificate_expires_unix_s": 10**12 - 1}
+    times = {"started_unix_s": 10**12 - 1, "certificate_expires_unix_s": 10**12 - 1, "certificate_warning_s": 10**7 - 1}
     overview = Overview(*[2**63] * 4, marks, marks, 2**63, code="compiled", **times)
     assert len(encode_overview(overview)) <= APPLICATION_TEXT_LEN_MAX
 

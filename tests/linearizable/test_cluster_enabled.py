@@ -151,6 +151,7 @@ def test_status_names_both_remedies_while_scripts_are_refused():
     for script, ending in ((SCRIPT, "CONFIG RESETSTAT"), ("EVAL return(1) 2 a b", CHANGE)):
         assert "CROSSSLOT" in str(scene.ask(1, script)[0])
         text = shown()
+        assert text.startswith("[INFO]")
         assert all(part in text for part in (scene.process(1).me[:8], "redis://HOST:PORT/1", CHANGE))
         assert scene.ask(1, ending) == [OK]
         assert not shown()

@@ -38,4 +38,14 @@ def test_a_chain_expires_with_its_first_link_and_other_authorities_do_not_count(
 
     node, middle, root = made(90, b"node", b"middle"), made(80, b"middle", b"root"), made(70, b"root", b"root")
     others = [made(10, b"other", b"other"), made(20, b"root", b"root")]
-    assert [x509.chain_expiry(node, issuers) for issuers in (others, [middle], [root, middle, *others])] == [90, 80, 70]
+    chains = [x509.chain_of(node, issuers) for issuers in (others, [middle], [root, middle, *others])]
+    assert chains == [[node], [node, middle], [node, middle, root]]
+
+
+@pytest.mark.stock("openssl")
+@pytest.mark.parametrize(("days", "warning_hours"), [(7, 42), (90, 14 * 24)])
+def test_a_certificate_is_late_in_the_last_quarter_of_its_lifetime(tmp_path, days, warning_hours):
+    authority = Authority(tmp_path / "ca")
+    authority.issue("node", days=days)
+    (found,) = x509.read_file(authority.path("node.crt"))
+    assert (found.expires_at - found.late_at) / 3600 == pytest.approx(warning_hours, abs=0.01)

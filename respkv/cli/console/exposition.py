@@ -14,6 +14,7 @@ from prometheus_client.registry import Collector
 
 from respkv import formats
 from respkv.cli.console.history import Reading
+from respkv.cli.link_warnings import has_late_certificate
 from respkv.commands.cluster.reports import Database, Margin, Node
 from respkv.config.quoting import printable
 from respkv.errors import WRITE_REFUSALS
@@ -249,6 +250,7 @@ class _Readings(Collector):
         yield from self._of_refusals()
         yield self._of_problems()
         yield self._of_certificates()
+        yield self._of_late_certificates()
         yield self._of_margins()
         yield from self._of_archives()
         yield from self._of_regions()
@@ -282,6 +284,14 @@ class _Readings(Collector):
                 if reading.info.get(f"tls_{role}_cert_serial", "none") != "none":
                     left.add_metric([name, role], reading.total([f"tls_{role}_cert_expires_in_seconds"]))
         return left
+
+    def _of_late_certificates(self) -> Metric:
+        text = "1 if a certificate that the node needs is late for renewal, as `respkv status` warns. Only with TLS."
+        late = GaugeMetricFamily("respkv_certificate_is_late", text, labels=["node"])
+        for node in self._nodes:
+            if node.certificate_left_s is not None:
+                late.add_metric([_label(node)], has_late_certificate(node))
+        return late
 
     def _of_margins(self) -> Metric:
         text = "How many more nodes may fail before keys of a database lack a quorum or a replica. -1 if some do."

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from respkv.cluster.overview import decode_overview, mark_of_index
+from respkv.cluster.overview import CERTIFICATE_WARNING_S_MAX, decode_overview, mark_of_index
 from respkv.cluster.published import OVERVIEW
 from respkv.commands.cluster.margins import STOPPED, Nodes, margin_of
 from respkv.commands.cluster.reports import Database, Index, Margin, Memory, Node, SetAside
@@ -60,6 +60,11 @@ def set_aside_in(text: object) -> SetAside | None:
 def code_in(text: object) -> str | None:
     overview = decode_overview(text)
     return None if overview is None else overview.code
+
+
+def certificate_warning_s_in(text: object) -> int:
+    overview = decode_overview(text)
+    return CERTIFICATE_WARNING_S_MAX if overview is None else overview.certificate_warning_s
 
 
 def certificate_left_s_in(text: object, *, wall_ms: int) -> int | None:

@@ -221,6 +221,7 @@ class Cron:
                 started_unix_s=self._started_unix_s,
                 code=DISABLED if self._facts.is_compiled_code_off else self._facts.code,
                 certificate_expires_unix_s=certificates.contexts.expires_unix_s if certificates else 0,
+                certificate_warning_s=certificates.contexts.warning_s if certificates else 0,
             )
             self._membership.publish(published.OVERVIEW, encode_overview(overview))
 
