@@ -37,8 +37,8 @@ def respkv_disconnect(request: Request) -> Steps:
         if node != context.me and node not in answers.good
     ]
     if missed:
-        said = f"the user may still have connections on {', '.join(missed)}. The other nodes have closed {count}"
-        advice = f". Send CLIENT KILL USER {as_text(name)} to these nodes, or repeat this command when they are back"
+        said = f"the user may still have connections on {', '.join(missed)}. Connections closed elsewhere: {count}"
+        advice = f". If you can reach such a node, send it CLIENT KILL USER {as_text(name)}. Otherwise try again later"
         raise ClientError(said, code="TIMEOUT", outcome=Outcome.COMMAND_CARRIED_OUT, tail=advice)
     return integer(count)
 
