@@ -42,6 +42,8 @@ class ConfLines:
     """For each line, the rules of the user, or the directive as CONFIG GET prints it."""
     sources: dict[str, list[str]] = field(default_factory=dict)
     """The lines of each source, including the directives that concern only this node."""
+    earlier_readings: dict[str, bytes] = field(default_factory=dict)
+    """The rules that releases before 0.10.0 read for a user, if its line in the aclfile hides some from them."""
     has_default_channels: bool = True
     """Whether `acl-pubsub-default` is at its default. Losing its line then changes no user."""
     read_ms: int = 0

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from typing import Final
 
 from respkv.engine.users import NEWER, NO_CHANNELS, SELECTORS_MAX, User, checked_name, new_user
@@ -13,8 +14,23 @@ ERRORS_SHOWN_MAX: Final = 200
 
 def read_file(text: str, *, source: str, channels: bytes = NO_CHANNELS) -> dict[str, User]:
     """Return the users in the text of an ACL file. Raises ClientError with a line for each bad line."""
+    return read_lines(_lines_of(text), source=source, channels=channels)
+
+
+def earlier_readings(text: str, *, channels: bytes) -> dict[str, bytes]:
+    """Return the rules that releases before 0.10.0 find in a valid file, for the users with rules hidden from them."""
+    found = {}
+    for words in _lines_of(text):
+        if _unwrapped(words[2:]) != words[2:]:
+            with suppress(ClientError):
+                user = new_user(words[1], channels=channels).with_rules(words[2:], channels=channels, is_logged=True)
+                found[checked_name(words[1])] = user.rules()
+    return found
+
+
+def _lines_of(text: str) -> Iterator[list[bytes]]:
     lines = map(bytes.strip, text.encode("utf-8", "surrogateescape").splitlines())
-    return read_lines(([] if line[:1] == b"#" else _words_of(line) for line in lines), source=source, channels=channels)
+    return ([] if line[:1] == b"#" else _words_of(line) for line in lines)
 
 
 def _words_of(line: bytes) -> list[bytes]:

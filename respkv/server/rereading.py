@@ -17,7 +17,7 @@ from respkv.engine.context import Context
 from respkv.engine.process_facts import Reread
 from respkv.errors import ConfigurationError
 from respkv.server.config_file import located, read_files
-from respkv.server.start import read_users
+from respkv.server.start import read_conf_lines
 
 INTERVAL_S: Final = 1.0
 
@@ -39,7 +39,7 @@ class _Files:
                 start = configure(self._arguments, read=self._read_and_keep)
                 if start.settings.aclfile:
                     self._read_and_keep(located(start.settings.aclfile, start.settings))
-                self._last = Reread(start.settings, read_users(start))
+                self._last = Reread(start.settings, read_conf_lines(start).users())
         except (ConfigurationError, OSError):
             self._last = None
         return self._last

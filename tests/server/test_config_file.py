@@ -12,7 +12,7 @@ from respkv.config.settings import Settings
 from respkv.engine import acl_file, users
 from respkv.errors import ConfigurationError
 from respkv.server.config_file import read_files
-from respkv.server.start import read_users
+from respkv.server.start import read_conf_lines
 
 FORMS = [("utf-8", "\n"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n"), ("utf-16-be", "\n"), ("utf-8", "\r")]
 
@@ -29,7 +29,7 @@ def started(content: bytes) -> Start:
 
 def users_in(content: bytes) -> dict[str, bytes]:
     Path("users.acl").write_bytes(content)
-    return read_users(started(b"aclfile users.acl"))
+    return read_conf_lines(started(b"aclfile users.acl")).users()
 
 
 @pytest.mark.parametrize(("encoding", "line_end"), FORMS)

@@ -66,6 +66,11 @@ def test_a_release_starts_with_the_files_that_are_written_in_its_format(tmp_path
             node.entry = entry
             cluster.start()
 
+        def restart_and_settle(entry):
+            """A change of users waits until the node has judged its files."""
+            restart(entry)
+            assert node.ask("ACL", "SETUSER", "other") == b"OK"
+
         earlier = node.entry
         cluster.start()
         wait_until("it has founded a cluster", lambda: node.ask("SET", "k", 1) == b"OK")
@@ -79,7 +84,12 @@ def test_a_release_starts_with_the_files_that_are_written_in_its_format(tmp_path
         others = {each.name for each in STORED}.intersection(directives) - directives_in(conf.read_text()).keys()
         with conf.open("a") as file:
             file.write(rewrite("", Settings(), overridden=others, oldest_release=version))
-        restart(earlier)
+        # The file is outdated now. No release may take it for an edit, although each reads other rules in it.
+        assert [node.ask("ACL", "SETUSER", "shop", "-del"), node.ask("ACL", "SETUSER", "other")] == [b"OK"] * 2
+        listed = node.ask("ACL", "LIST")
+        restart_and_settle(earlier)
         assert node.ask("ACL", "DRYRUN", "shop", "SET", "shop:1", 1) == b"OK"
         assert b"no permissions" in node.ask("ACL", "DRYRUN", "shop", "GET", "shop:1")
         assert b"no permissions" in node.ask("ACL", "DRYRUN", "shop", "SET", "newer:-saddex", 1)
+        restart_and_settle(present)
+        assert node.ask("ACL", "LIST") == listed

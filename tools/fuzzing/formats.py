@@ -36,7 +36,7 @@ from respkv.node.startup import Startup
 from respkv.resp.reader import RequestReader
 from respkv.resp.writer import bulks
 from respkv.server.config_file import ConfigFile, read_files
-from respkv.server.start import read_users
+from respkv.server.start import read_conf_lines
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM
 from tools.fuzzing.checks import no_refusal
 
@@ -252,7 +252,7 @@ def _read_in_folder(path: str) -> Iterable[tuple[str, str]]:
 
 def _found_cluster(start: Start) -> dict[str, bytes]:
     """Return the users. The next start and other nodes must be able to read what a node makes of its configuration."""
-    users = read_users(start)
+    users = read_conf_lines(start).users()
     Startup(_ADDRESS, settings=start.settings, files={}, lines=ConfLines.of(start.values, users))
     with no_refusal():
         shared_config.decode(shared_config.encode(shared_config.founding_config(start.settings, users)))

@@ -7,12 +7,14 @@ from collections.abc import Iterable, Mapping
 from respkv.config.conf_file import directives_in
 from respkv.config.conf_lines import ACL_FILE, COMMAND_LINE, CONF_FILE, WATCHED, directive_lines, user_lines
 from respkv.config.last_start import LAST_START_FILE
+from respkv.engine.acl_file import earlier_readings
 from respkv.engine.context import Context
 from respkv.engine.users import User
 
 
-def note_acl_file(context: Context, users: Iterable[User]) -> None:
+def note_acl_file(context: Context, users: Iterable[User], *, text: str) -> None:
     lines = context.conf_lines
+    lines.earlier_readings = earlier_readings(text, channels=context.settings.acl_pubsub_default.encode())
     written = user_lines({user.name.decode(): user.rules() for user in users})
     lines.sources[ACL_FILE] = sorted(written)
     _note(context, {**dict.fromkeys(user_lines(lines.users())), **written})
