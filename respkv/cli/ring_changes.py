@@ -262,6 +262,8 @@ def recover(
     parts: list[RenderableType] = [
         Text(f"{node.name} ({Address(node.host, node.port)}) is {node.state}.") for node in lost.nodes
     ]
+    revived = "A password that was removed, or a user that was deleted, while the remaining nodes were out of reach"
+    parts.append(warning(f"this may undo changes of users. {revived} can be valid again. Check ACL LIST afterwards"))
     if affected := part_of_data(plan, partitions=plan.lost, databases=plan.databases_lost):
         gone = f"All replicas were there, and the data is lost, of {affected}."
     else:
@@ -270,8 +272,6 @@ def recover(
     if linearizable := [database.number for database in status.databases if database.is_linearizable]:
         risk = "Acknowledged writes may be lost: a lock may get a second holder, and a fencing token may be given twice"
         parts.append(warning(f"this ends the promise of linearizable {show_databases(linearizable)}. {risk}"))
-    revived = "A password that was removed, or a user that was deleted, while the remaining nodes were out of reach"
-    parts.append(warning(f"this may undo changes of users. {revived} can be valid again. Check ACL LIST afterwards"))
     done = "The cluster goes on without them, and new nodes can join: respkv status" + forgetting(lost)
     question = "Are they lost for ever, and not just out of reach?"
     return Proposal(parts, question, command, done, lost.nodes)

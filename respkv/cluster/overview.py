@@ -16,6 +16,8 @@ MARKS_MAX: Final = 10
 """How many indexes each of the two lists names, so that the text fits into a published value."""
 SIGNIFICANT_BITS: Final = 7
 """Sizes in use are rounded down to these, so that an idle node publishes nothing new."""
+USED_BYTES_MAX: Final = 10**15 - 1
+"""No machine has more, and further digits would not fit into a published value."""
 SET_ASIDE_MIB_MAX: Final = 9_999_999
 _SET_ASIDE: Final = re.compile(r"([0-9]{1,7})([rk])")
 """MiB, and whether the data is redundant or must be kept. Release 0.7.0 neither publishes nor reads this part."""
@@ -59,6 +61,7 @@ def mark_of_index(place: tuple[int, bytes]) -> str:
 
 
 def _rounded(size_bytes: int) -> int:
+    size_bytes = min(size_bytes, USED_BYTES_MAX)
     dropped = max(size_bytes.bit_length() - SIGNIFICANT_BITS, 0)
     return size_bytes >> dropped << dropped
 

@@ -211,7 +211,9 @@ def test_the_cluster_goes_on_without_lost_nodes(capsys: pytest.CaptureFixture[st
     world.run(8.0)
     proposal = recover(client, ["127.0.0.1:7002", "127.0.0.1:7003", names[2]], is_without=True)
     assert proposal.command == ["RECOVER", "WITHOUT", *names]
-    assert "All replicas were there, and the data is lost, of" in " ".join(shown(proposal, capsys)[-1])
+    lines = [" ".join(line) for line in shown(proposal, capsys)]
+    assert "All replicas were there, and the data is lost, of" in lines[-1]
+    assert lines[-2].startswith("[WARN] this may undo changes of users")
     assert client.execute_command("RESPKV", *proposal.command) == b"OK"
 
 
@@ -303,10 +305,11 @@ def test_a_running_node_that_has_left_too_few_others_is_reported(capsys: pytest.
     obstacle = _obstacle_in([View({"respkv_node_id": name}, status)], unasked=())
     assert "only 2 nodes for replication-factor 3" in obstacle
     assert obstacle.endswith(f"respkv weight {name} 1")
-    assert [line.plain for line in warnings(status)] == [f"[WARN] {obstacle}"]
+    warned, noted = [line.plain for line in warnings(status)]
+    assert (warned, noted.startswith("[INFO] of the two nodes")) == (f"[WARN] {obstacle}", True)
     with pytest.raises(RefusedError, match=rf"several members have .* ids: .*{name} \(up, left\)"):
         find(status.nodes, "")
     world.crash(2)
     world.run(8.0)
-    assert warnings(status_of(client)) == []
+    assert [line.plain for line in warnings(status_of(client))] == [noted]
     assert "Kill its process or power off its machine" in " ".join(shown(forget(client, name), capsys)[-1])

@@ -424,7 +424,7 @@ def frame_seeds() -> list[bytes]:
             "XREAD STREAMS log other 0 0"
         ),
         _from_both("SENTINEL FAILOVER db1; SENTINEL FAILOVER db2", then_s=0.5),
-        _from_both("RESPKV LARGE; RESPKV HOT SECONDS 1", then_s=1.5),
+        _from_both("RESPKV DISCONNECT default; RESPKV LARGE; RESPKV HOT SECONDS 1", then_s=1.5),
         _call_directly,
         _evict,
         _decide,
