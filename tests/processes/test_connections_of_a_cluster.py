@@ -47,6 +47,20 @@ def test_maxmemory_clients_spares_a_client_with_no_evict(cluster):
         assert (spared.ask("RESET"), b" flags=N " in spared.ask("CLIENT", "INFO")) == (b"RESET", True)
 
 
+def test_maxmemory_clients_counts_the_commands_of_an_open_transaction(cluster):
+    node, writes = cluster[0], [("SET", "k", bytes(100_000))] * 30
+    with node.connect() as finished, node.connect() as queuing:
+        ids = [wire.ask("CLIENT", "ID") for wire in (finished, queuing)]
+        assert finished.ask_all([("MULTI",), *writes, *writes, ("DISCARD",)])[-1] == b"OK"
+        assert queuing.ask_all([("MULTI",), *writes])[-1] == b"QUEUED"
+        assert node.ask("CONFIG", "SET", "maxmemory-clients", "2mb") == b"OK"
+        try:
+            wait_until("the client is closed", lambda: node.ask("CLIENT", "LIST", "ID", ids[1]) == b"")
+        finally:
+            assert node.ask("CONFIG", "SET", "maxmemory-clients", 0) == b"OK"
+        assert finished.ask("CLIENT", "ID") == ids[0]
+
+
 def test_disconnect_names_a_node_that_hangs(cluster, capsys):
     first, second, hung = cluster.nodes[:3]
     assert first.ask("ACL", "SETUSER", "shop", "on", ">leaked", "+@all") == b"OK"
