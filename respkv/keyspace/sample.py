@@ -13,9 +13,9 @@ from respkv.databases import database_of
 SAMPLE_KEYS_MAX: Final = 2000
 SAMPLE_BYTES_MAX: Final = 1 << 20
 NO_USE: Final = frozenset(
-    ("exists", "type", "ttl", "pttl", "expiretime", "pexpiretime", "object", "memory", "watch", "respkv|key")
+    ("exists", "type", "ttl", "pttl", "expiretime", "pexpiretime", "object", "memory", "watch", "respkv|key", "restore")
 )
-"""As in Redis, commands that only ask about a key do not count as a use of it."""
+"""As in Redis, commands that only ask about a key do not count as a use of it. RESTORE sets the usage itself."""
 NO_USE_GROUPS: Final = ("scripting", "pubsub")
 """A script counts by the commands that it calls, and shard channels are no keys."""
 

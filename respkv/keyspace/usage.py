@@ -5,6 +5,9 @@ nothing has to be saved or handed over: a new leader begins with the times of th
 
 The notes are in a table of a fixed size, however many keys there are. A note has 16 bits of its key's hash instead of
 the key. So about one in 16,000 keys without a note is taken for another key, once the table is full.
+
+RESTORE with IDLETIME makes a write count as older than it is. That note is filed under the key and the stamp of the
+write, so the next write ends its effect.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from xxhash import xxh64_intdigest
 from respkv.config.settings import Settings
 from respkv.storage.store import Store
 from respkv.versions.clock import milliseconds
-from respkv.versions.records import expiry_of, holds_value, newest_stamp_of
+from respkv.versions.records import STAMP_BYTES, expiry_of, holds_value, newest_stamp_of
 
 BUCKETS_COUNT: Final = 1 << 18
 NOTES_PER_BUCKET: Final = 4
@@ -46,6 +49,7 @@ class Usage:
         """Unix ms and the counter in one number, or 0. Empty until the first use is noted."""
         self._marks = array("H")
         """For each note, the bits of the hash that tell its key from the others of the bucket."""
+        self._has_backdated = False
 
     def note(self, partition: int, key: bytes, count: int, *, now_ms: int) -> None:
         """Note that a key was used this many times."""
@@ -54,10 +58,23 @@ class Usage:
         if not holds_value(record) and (store.residency.resident or key in store.records(partition)):
             return
         note = self._note_of(key)
-        if not note and now_ms - _written_ms(record) < NEW_MS:
+        if not note and now_ms - self._written_ms(key, record) < NEW_MS:
             count -= 1
-        counter = self._raised(self._decayed(note, record, now_ms=now_ms), count)
+        counter = self._raised(self._decayed(note, key, record, now_ms=now_ms), count)
         self._put(key, now_ms << COUNTER_BITS | counter)
+
+    def backdate(self, key: bytes, record: bytes, *, written_ms: int) -> None:
+        """Let the write of this record count as the last use of its key, at an earlier time."""
+        self._has_backdated = True
+        self.forget(key)
+        self._put(key + record[:STAMP_BYTES], max(written_ms, 1) << COUNTER_BITS)
+
+    def set_frequency(self, key: bytes, counter: int, *, now_ms: int) -> None:
+        self._put(key, now_ms << COUNTER_BITS | counter)
+
+    def _written_ms(self, key: bytes, record: bytes) -> int:
+        backdated = self._note_of(key + record[:STAMP_BYTES]) if self._has_backdated else 0
+        return backdated >> COUNTER_BITS or milliseconds(newest_stamp_of(record))
 
     def _raised(self, counter: int, count: int) -> int:
         factor = self._settings.lfu_log_factor
@@ -77,6 +94,7 @@ class Usage:
     def clear(self) -> None:
         """Forget all uses, and free the table."""
         self._notes, self._marks = array("q"), array("H")
+        self._has_backdated = False
 
     def _find(self, hashed: int) -> int:
         """Return the index of a key's note, or -1."""
@@ -107,16 +125,16 @@ class Usage:
 
     def used_ms(self, key: bytes, record: bytes) -> int:
         """Return when a key was last read or written."""
-        return max(self._note_of(key) >> COUNTER_BITS, _written_ms(record))
+        return max(self._note_of(key) >> COUNTER_BITS, self._written_ms(key, record))
 
     def frequency(self, key: bytes, record: bytes, *, now_ms: int) -> int:
         """Return the counter of a key after its decay."""
-        return self._decayed(self._note_of(key), record, now_ms=now_ms)
+        return self._decayed(self._note_of(key), key, record, now_ms=now_ms)
 
-    def _decayed(self, note: int, record: bytes, *, now_ms: int) -> int:
+    def _decayed(self, note: int, key: bytes, record: bytes, *, now_ms: int) -> int:
         decay_ms = 60_000 * self._settings.lfu_decay_time
         counter = note & COUNTER_MAX if note else COUNTER_AT_FIRST
-        used_ms = note >> COUNTER_BITS if note else _written_ms(record) or now_ms
+        used_ms = note >> COUNTER_BITS if note else self._written_ms(key, record) or now_ms
         return max(counter - max(now_ms - used_ms, 0) // decay_ms, 0) if decay_ms else counter
 
     def rank(self, order: str, key: bytes, record: bytes, *, now_ms: int) -> int:
@@ -125,8 +143,8 @@ class Usage:
             return self.used_ms(key, record)
         if order == "lfu":
             note = self._note_of(key)
-            used_ms = max(note >> COUNTER_BITS, _written_ms(record))
-            return self._decayed(note, record, now_ms=now_ms) << TIME_BITS | used_ms
+            used_ms = max(note >> COUNTER_BITS, self._written_ms(key, record))
+            return self._decayed(note, key, record, now_ms=now_ms) << TIME_BITS | used_ms
         if order == "lrm":
             return newest_stamp_of(record)
         if order == "ttl":
@@ -141,7 +159,3 @@ def _hash_of(key: bytes) -> int:
 
 def _first_place(hashed: int) -> int:
     return (hashed >> 16) % BUCKETS_COUNT * NOTES_PER_BUCKET
-
-
-def _written_ms(record: bytes) -> int:
-    return milliseconds(newest_stamp_of(record))

@@ -83,3 +83,26 @@ def test_reads_in_another_region_count_where_keys_are_evicted():
         scene.ask(index, "GET k", "MULTI", "GET k", "EXEC")
     scene.run(1)
     assert max(scene.ask(index, "OBJECT FREQ k")[0] for index in (0, 1)) == AT_FIRST + 4
+
+
+@pytest.mark.parametrize("key", ["k", "hash"])
+def test_restore_sets_the_frequency_or_the_idle_time_until_the_next_use(key):
+    world, client = connect(1)
+    payload = client("DUMP", key)
+    world.run(0.3)
+
+    def shown_after(subcommand, *commands):
+        for words in commands:
+            assert not isinstance(client(*words), Exception)
+        world.run(0.3)
+        return client("OBJECT", subcommand, key)
+
+    restore = ("RESTORE", key, 0, payload, "REPLACE")
+    assert shown_after("FREQ", (*restore, "FREQ", 100)) == 100
+    assert shown_after("FREQ", ("TOUCH", key)) == 101
+    assert shown_after("FREQ", restore) == AT_FIRST
+    assert client("CONFIG", "SET", "db1-maxmemory-policy", "allkeys-lru", "db1-maxmemory", "1gb") == b"OK"
+    world.run(3)
+    assert shown_after("IDLETIME", (*restore, "IDLETIME", 1000)) == 1000
+    assert shown_after("IDLETIME", ("TOUCH", key)) == 0
+    assert shown_after("IDLETIME", (*restore, "IDLETIME", 1000), restore) == 0
