@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import shutil
 import subprocess
 from contextlib import ExitStack
 
@@ -54,6 +55,9 @@ def test_a_full_node_takes_writes_again(tmp_path, full_count, way_out):
         wait_until("the logs are deleted", lambda: all(log_bytes(node) < 100_000 for node in full))
         if way_out != "expiry":
             assert all(map(refuses_writes, full))
-            assert not isinstance(wire.ask(*(["DEL", *keys] if way_out == "DEL" else ["FLUSHDB"])), Exception)
+            assert not isinstance(wire.ask(*(["DEL", *keys[:80]] if way_out == "DEL" else ["FLUSHDB"])), Exception)
         wait_until("all nodes take writes", lambda: not any(map(refuses_writes, full)), within_s=60)
         wait_until("a write is stored", lambda: wire.ask("SET", "new", 1) == b"OK")
+        if way_out == "DEL":
+            assert wire.ask("DEL", *keys[80:]) == 20
+        wait_until("all space is free", lambda: all(shutil.disk_usage(node.folder).used < 1 << 20 for node in full))

@@ -52,6 +52,9 @@ DELETE_INTERVAL_S: Final = 10.0
 """A freeze also begins within this time after a large collection was deleted, so that its disk space is freed."""
 FULL_FREEZE_INTERVAL_S: Final = 5.0
 """While the disk is full, changes wait at most this long for a freeze."""
+RECLAIM_S: Final = 30.0
+"""Space is reclaimed for this long after the disk was last full. The first deletions already end that state, and the
+space of the others would stay in use until their tombstones are purged."""
 ALL_ROWS: Final = 1 << 60
 PACK_INTERVAL_S: Final = 5.0
 """Collections that were not used for so long are packed."""
@@ -331,6 +334,7 @@ class Pressure:
         self._freeze_soon = freeze_soon
         self._is_full = False
         self._freeze_at = 0.0
+        self._reclaims_until = -math.inf
         self._pace_at = 0.0
         self._rows_count = 0
         """How many rows the freeze had written when `_stalls_at` was set."""
@@ -353,6 +357,10 @@ class Pressure:
         """Whether `check_memory` has something to end, even if memory is not limited any more."""
         return self._is_behind or self._loads_least > 0
 
+    def is_reclaiming(self) -> bool:
+        """Return whether disk space is to be freed at once, whatever that costs."""
+        return self._is_full or self._turn.now < self._reclaims_until
+
     def next_due(self) -> float:
         due = self._replica.acks_due
         if self._is_behind and not self.is_stalled:
@@ -363,9 +371,12 @@ class Pressure:
         """The shell has measured how much space is left."""
         limit = self._settings.min_free_disk
         was_full, self._is_full = self._is_full, bool(limit) and free_bytes < limit
+        if was_full:
+            self._reclaims_until = self._turn.now + RECLAIM_S
+        is_due = self.is_reclaiming() and self._turn.now >= self._freeze_at and self._store.dirty.count() > 0
         # A freeze deletes the log, and brings deletions to the tables, which makes room there. Deletions are too short
         # to fill the log, and expiries are not logged at all.
-        if self._is_full and (not was_full or (self._turn.now >= self._freeze_at and self._store.dirty.count())):
+        if is_due or (self._is_full and not was_full):
             self._freeze_at = self._turn.now + FULL_FREEZE_INTERVAL_S
             self._freeze_soon()
         self._decide()
