@@ -14,4 +14,4 @@ from typing import Final
 IF_GONE: Final = 'If machines are gone for good, follow "Most nodes are lost for ever" in docs/troubleshooting.md'
 IF_FOUNDER_GONE: Final = 'If its machine is gone for good, see "Data does not move" in docs/troubleshooting.md'
 IF_REGION_GONE: Final = 'If machines are gone for good, follow "When a region is lost" in docs/regions.md'
-LIFT_HOLD: Final = "To allow a switch, send CONFIG SET hold-format no there, and take the line out of the file"
+LIFT_HOLD: Final = "To lift the hold, send CONFIG SET hold-format no there, and take the line out of the file"
