@@ -93,7 +93,7 @@ def delete_expired_elements(db: KeyChanges, key: bytes, *, until_ms: int) -> boo
     db.keep(partition, key)
     collection, version = db.store.open(partition, key), db.next_version(partition, record)
     kind = first_due(collection)[1]
-    ends_step = db.store.elements.cache.begin_step()
+    ends_step = db.store.elements.cache.begin_removal()
     count = db.rules.delete_expired_elements(collection, version, record=record, until_ms=until_ms, ends_step=ends_step)
     db.store.update(partition, key, collection)
     db.collections[key] = collection

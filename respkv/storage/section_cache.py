@@ -10,7 +10,7 @@ Rule 4: Each turn has a budget for reads. Once it is spent, requests for large c
 a slow disk delays neither other requests nor gossip. They also wait while too many changed sections are not yet on
 disk.
 Rule 5: A step of background work ends when that budget is spent, or after `STEPS_S_PER_TURN` (`begin_step`). A count of
-elements is no limit, because each may be in another section, packed, and of any length.
+elements is not enough, because each may be in another section, packed, and of any length.
 """
 
 from __future__ import annotations
@@ -36,6 +36,9 @@ COPIED_BYTES_PER_READ: Final = 16 << 10
 READ_S_PER_TURN: Final = 0.01
 STEPS_S_PER_TURN: Final = 0.01
 """The time that all steps of background work share in one turn."""
+REMOVED_PER_TURN: Final = 200
+"""How many elements such steps remove once sections have left memory. That the leader has their sections in memory says
+nothing about the other replicas, which take up to 0.15 ms for each element, and apply a step in one turn."""
 SEARCH_S_PER_TURN: Final = 3.0
 """How long the searches of lists that do not fit in memory may stall the node in one turn. They share this time,
 because a transaction or a script can have any number of them."""
@@ -64,6 +67,7 @@ class SectionCache(Account):
         "_read",
         "_read_s",
         "_reads_count",
+        "_removed_count",
         "_steps_end_at",
         "_writing",
         "_written",
@@ -97,6 +101,7 @@ class SectionCache(Account):
         self._copied_bytes = 0
         """Whether a background step has begun in this turn, and how much was copied since."""
         self._steps_end_at = 0.0
+        self._removed_count = 0
         self.is_behind = False
         """Whether changed sections fill memory, because a freeze has yet to store them."""
         self.is_spent = False
@@ -157,6 +162,15 @@ class SectionCache(Account):
     def _ends_step(self) -> bool:
         return self.is_spent or self.is_out_of_time()
 
+    def begin_removal(self) -> Callable[[], bool]:
+        """Like `begin_step`, for a step that calls the result after each element that it removes."""
+        self._has_step = True
+        return self._ends_removal
+
+    def _ends_removal(self) -> bool:
+        self._removed_count += 1
+        return self._ends_step() or (self.unloaded_total > 0 and self._removed_count >= REMOVED_PER_TURN)
+
     def is_out_of_time(self) -> bool:
         """Return whether background steps have used their time of this turn. It counts from the first call."""
         now = self.clock()
@@ -170,7 +184,7 @@ class SectionCache(Account):
         """
         self.bytes_max, self._reads_count, self._read_s = bytes_max, 0, 0.0
         self.searched_s = self._steps_end_at = 0.0
-        self._has_step, self._copied_bytes = False, 0
+        self._has_step, self._copied_bytes, self._removed_count = False, 0, 0
         self.is_behind = self.is_spent = is_behind
         if self._leaving:
             self._free_some()

@@ -7,7 +7,7 @@ import itertools
 import pytest
 
 from respkv.datatypes.types import unexpired
-from respkv.storage.section_cache import STEPS_S_PER_TURN
+from respkv.storage.section_cache import REMOVED_PER_TURN, STEPS_S_PER_TURN
 from tests.simulation.scene import Scene, both_ways
 from tests.simulation.streamed import Streamed
 
@@ -129,3 +129,18 @@ def test_members_that_expire_together_take_no_long_turn(consistency, lasting_cou
     assert scene.differences() == []
     count, (ttl,) = scene.ask(0, "SCARD s", f"STTL s MEMBERS 1 timed{0:030}")
     assert (count, ttl > 900) == (lasting_count + 3, True)
+
+
+def test_a_step_stays_short_for_replicas_whose_sections_are_on_disk():
+    scene = Scene()
+    scene.ask(0, adding(1000, "", "lasting"), adding(5000, "PX 900"))
+    nodes = [node for _, node in scene.world.nodes()]
+    for node in nodes:
+        # The leader finds all sections in memory, although it has had to unload some before.
+        node.store.elements.cache.unloaded_total = 1
+    totals = [0]
+    while totals[-1] < 5000 and len(totals) < 10_000:
+        scene.run(0.001)
+        totals.append(sum(node.coordinator.statistics.keys.expired_fields_total for node in nodes))
+    assert totals[-1] == 5000
+    assert max(after - before for before, after in itertools.pairwise(totals)) == REMOVED_PER_TURN
