@@ -54,8 +54,7 @@ class Compactions:
         async with self._flushing:
             deletions = self._tables.take_deletions()
             await trio.to_thread.run_sync(self._tables.write_out, limiter=self._threads)
-        has_deletions = deletions.rows_count or deletions.units_count or deletions.range_bytes
-        if has_deletions or not self._dead.is_empty() or self._is_disk_full():
+        if deletions.frees_space() or not self._dead.is_empty() or self._is_disk_full():
             self._dead.note_written_out(deletions, self._tables.file_counts(), now=time.monotonic())
             self._written_out.unpark()
 

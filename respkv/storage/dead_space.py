@@ -54,6 +54,9 @@ class Deletions:
             else:
                 self.new_units_count += 1
 
+    def frees_space(self) -> bool:
+        return self.rows_count + self.units_count + self.range_bytes > 0
+
     def is_burst(self) -> bool:
         return self.range_bytes > 0 or self.rows_count + self.units_count > BURST_RATIO * self.written_count
 
