@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import pytest
 
+from respkv.cluster.state import FLUSH_LEAD_MS
 from respkv.config import shared_config
 from respkv.node.node import Node
+from respkv.versions.clock import milliseconds
 from respkv.versions.records import ABSENT, pack_stamp, string, tombstone
 from respkv.versions.vectors import merge, successor
 from tests.simulation.scene import Scene
@@ -141,3 +143,34 @@ def test_flushdb_keeps_the_hints_of_other_databases() -> None:
     assert scene.ask(0, "SET kept 1", "SELECT 1", "FLUSHDB") == [b"OK"] * 3
     scene.run(1)
     assert b"respkv_hints_held:1\r\n" in scene.ask(0, "INFO hints")[0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("line", ["FLUSHALL", "FLUSHDB"])
+def test_a_series_of_flushes_removes_each_write_and_keeps_the_clocks_near_the_wall_clock(line: str) -> None:
+    scene = Scene(nodes=3)
+    scene.ask(0, "SELECT 1", "SET other 1")
+    for number in range(100):
+        assert scene.ask(number % 3, f"SET k{number} v") == [b"OK"]
+        assert scene.ask((number + 1) % 3, line, "DBSIZE") == [b"OK", 0]
+    for _, node in scene.world.nodes():
+        assert milliseconds(node.clock.last) - node.coordinator.turn.wall_ms <= 2 * FLUSH_LEAD_MS
+
+
+def test_a_flush_sweeps_only_the_partitions_that_are_in_use() -> None:
+    world, _, node = start()
+    world.connect().ask("SET k v", "SELECT 1", "SET other v")
+    flush(node, next_floor(world))
+    assert list(node.store.unswept) == [node.store.partition(b"k")]
+
+
+@pytest.mark.parametrize("options", [(), ("MATCH", "key:*")])
+@pytest.mark.parametrize("database", [0, 1])
+def test_tombstones_do_not_count_towards_a_page_of_scan(database: int, options: tuple[str, ...]) -> None:
+    client, keys = World(4).connect(), [f"key:{number}" for number in range(1000)]
+    client("SELECT", database)
+    client("MSET", *[word for key in keys for word in (key, "v")])
+    assert 10 <= len(client("SCAN", 0, *options)[1]) <= 20
+    assert client("DEL", *keys[3:]) == 997
+    cursor, found = client("SCAN", 0, *options)
+    assert (cursor, sorted(found)) == (b"0", [b"key:0", b"key:1", b"key:2"])

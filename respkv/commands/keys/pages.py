@@ -17,6 +17,10 @@ WINDOW_MIN: Final = 32
 SCAN_KEYS_MAX: Final = 100_000
 SCAN_BYTES_MAX: Final = 4 << 20
 """A page ends beyond these limits, whatever COUNT says."""
+DEAD_ROWS_MAX: Final = 16_000
+FILTERED_ROWS_MAX: Final = 2000
+"""A page that has fewer than COUNT names looks at up to this many rows, because tombstones are rows too. The second
+limit applies with MATCH or TYPE, where a replica does not tell them apart from the keys that it has filtered out."""
 
 
 class Page:
@@ -48,17 +52,23 @@ class Page:
         return (self._partitions[self._index], self._first_hash) if self._index < len(self._partitions) else None
 
     def read(self, count: int) -> Generator[Step, Any, None]:
-        """Look at about `count` rows."""
+        """Find about `count` names."""
         wanted, window_min = min(count, SCAN_KEYS_MAX), 1
-        while self._index < len(self._partitions) and self._looked_at < wanted and self._found_bytes < SCAN_BYTES_MAX:
-            if (yield from self._skim(wanted - self._looked_at)):
+        rows_max = max(wanted, FILTERED_ROWS_MAX if self._walk.has_filter() else DEAD_ROWS_MAX)
+        while self._index < len(self._partitions) and self._found_bytes < SCAN_BYTES_MAX:
+            # Names are expected to be as frequent among the next rows as they were so far.
+            expected = (wanted - len(self.names)) * (self._looked_at + 1) // (len(self.names) + 1)
+            rows = min(expected, rows_max - self._looked_at)
+            if rows <= 0:
+                break
+            if (yield from self._skim(rows)):
                 continue
-            rows = min(wanted - self._looked_at, PIECE_ROWS_MAX)
+            rows = min(rows, PIECE_ROWS_MAX)
             window = self._window(rows, window_min)
             if self._walk.context.cluster.ring.linearizable:
                 window = yield from self._enter_groups(window)
             pieces = yield from self._walk.round(window, limit=rows)
-            self._take(pieces, wanted)
+            self._take(pieces, self._looked_at + rows)
             window_min = max(2 * window_min, WINDOW_MIN) if window_min < WINDOW_MAX else WINDOW_MAX
 
     def _skim(self, rows: int) -> Generator[Step, Any, bool]:

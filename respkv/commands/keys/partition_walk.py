@@ -154,6 +154,9 @@ class Walk:
         self._partner: NodeId | None = None
         """The first other node that was chosen. It is preferred to equal ones, so that a round needs fewer RPCs."""
 
+    def has_filter(self) -> bool:
+        return self._pattern is not None or self._kind != 0
+
     # --- Which nodes are asked.
 
     def groups(self, partitions: Iterable[int]) -> tuple[Groups, bool]:
