@@ -45,6 +45,7 @@ The commands that copy data, with the packages `copying` and `backup`:
 `copy_commands`     has what these commands share: the reporter and the final report
 
 `up` runs a local cluster. Its parts:
+`up_options`        makes its options take effect in a cluster that exists, or refuses them
 `local_cluster`     manages the folder with the files of all nodes
 `processes`         starts and stops nodes
 `slow_link`         puts a delay between regions, and cuts them apart

@@ -28,19 +28,14 @@ from respkv.cli.local_cluster import (
 )
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, own_command, say
 from respkv.cli.readiness import problem_among
+from respkv.cli.up_options import apply_options, in_force, refuse_unchangeable
 from respkv.client.connection import LOOPBACK, connect
 from respkv.client.units import show_nodes
-from respkv.config.conf_file import settings_in
-from respkv.config.conf_lines import FACTOR
-from respkv.config.database_directives import CLUSTER_ENABLED, OF_DATABASES
-from respkv.config.directives import ACCEPTED
+from respkv.config.database_directives import CLUSTER_ENABLED, LINEARIZABLE, Databases
 from respkv.config.ports import SENTINEL, SHARD, STANDALONE
-from respkv.errors import ConfigurationError, RefusedError
-from respkv.server.config_file import read_files
+from respkv.errors import RefusedError
 
 TICK_S = 0.1
-EDITS_S = 2.0
-"""How long the nodes may take to agree on the edits of their files, once they are up."""
 PATIENCE_S = 10.0
 LOG_LINES_SHOWN = 5
 ADDRESSES_SHOWN = 3
@@ -109,12 +104,12 @@ def run_cluster(
 
     Each node has its own directory and respkv.conf under DIR. A cluster that is started again with the same DIR has its
     old data. Directives (--directive value ...) are written into each node's respkv.conf and stay there: `respkv up
-    --write-quorum all --maxmemory 100mb`. A value that differs from the files changes the cluster, as CONFIG SET would.
+    --write-quorum all --maxmemory 100mb`. A value that differs changes the cluster, as CONFIG SET would, or is refused.
 
     Without --restart, a node that dies stays down, so that you can watch the others continue. The output shows the
     command that starts it again. Ctrl-C does not stop nodes that you started yourself, but shows how to stop them.
 
-    Exit code 0: stopped as requested; 1: the cluster could not start, or all nodes have ended.
+    Exit code 0: stopped as requested; 1: the cluster could not start, an option was refused, or all nodes have ended.
     """
     try:
         cluster = open_cluster(
@@ -127,6 +122,7 @@ def run_cluster(
             has_all_ports=all_ports,
         )
         with held_by_this_process(cluster), cluster.linked():
+            refuse_unchangeable(cluster)
             cluster.write()
             return Supervisor(cluster, restart=restart).run()
     except OSError as error:
@@ -246,14 +242,22 @@ class Supervisor:
                 self._patience_until = now + PATIENCE_S
         else:
             self._is_announced = True
-            say(self._banner(took_s=time.monotonic() - self._started_at))
-            for line in unmet_directives(self._cluster, next(iter(self._running))):
-                say(line)
+            say(self._banner(self._settle_options(), took_s=time.monotonic() - self._started_at))
             self._compiler = compile_in_background(self._cluster.folder / "compile.log")
             if note := note_for_up(is_compiling=self._compiler is not None):
                 say(note)
 
-    def _banner(self, *, took_s: float) -> str:
+    def _settle_options(self) -> dict[str, str]:
+        """Put all options into force, and return the settings on which the advice about URLs depends."""
+        node = next(iter(self._running))
+        try:
+            apply_options(self._cluster, node)
+            with connect(self._cluster.address_of(node)) as client:
+                return in_force(client, CLUSTER_ENABLED, "db*-consistency")
+        except (redis.RedisError, OSError) as error:
+            raise RefusedError(f"cannot check the options with {node.name}: {error}") from None
+
+    def _banner(self, settings: dict[str, str], *, took_s: float) -> str:
         nodes, running_count = self._nodes, len(self._running)
         count = f"{running_count} of {show_nodes(len(nodes))}" if running_count < len(nodes) else show_nodes(len(nodes))
         state = "is up and agrees on the ring" if running_count == 1 else "are up and agree on the ring"
@@ -271,22 +275,23 @@ class Supervisor:
         password = " -a PASSWORD" if self._cluster.address_of(self._cluster.nodes[0]).password else ""
         lines += [
             "",
-            f"  redis-cli -p {port}{password} SET greeting hello",
+            *urls_for_programs(f"redis://{':PASSWORD@' * bool(password)}{LOOPBACK}:{port}", settings),
+            "",
+            f"  redis-cli -p {port}{password} -n 1 SET greeting hello",
             f"  {own_command()} status -p {port}{password}",
         ]
         if extras.is_installed("console"):
             lines.append(f"  {own_command()} console -p {port}{password}")
         if self._cluster.has_all_ports:
-            running = list(self._running)
-            is_distributed = has_cluster_mode(self._cluster, running[0])
-            lines += ["", *urls_for_clients(self._cluster, running, is_distributed=is_distributed)]
+            is_distributed = settings.get(CLUSTER_ENABLED) != "no"
+            lines += ["", *urls_for_clients(self._cluster, list(self._running), is_distributed=is_distributed)]
         if regions:
             far, cut = nodes[-1], shlex.quote(str(self._cluster.cut_path(regions[-1])))
             lines += [
                 "",
                 f"The regions are {self._cluster.round_trip_ms} ms apart, there and back. Each answers by itself.",
                 "",
-                f"  redis-cli -p {far.port}{password} GET greeting",
+                f"  redis-cli -p {far.port}{password} -n 1 GET greeting",
                 f"  touch {cut}    # cuts {regions[-1]} off, until you remove that file",
             ]
         if self._cluster.new_nodes:
@@ -324,39 +329,21 @@ def urls_for_clients(cluster: LocalCluster, running: list[NodeFolder], *, is_dis
     return ["  client for       URL", *(f"  {kind:<15}  {url}" for kind, url in urls.items())]
 
 
-def has_cluster_mode(cluster: LocalCluster, node: NodeFolder) -> bool:
-    """Return `cluster-enabled`. The file only counts if the node does not answer: CONFIG SET may have changed it."""
-    try:
-        with connect(cluster.address_of(node)) as client:
-            return bool(client.execute_command("CONFIG", "GET", CLUSTER_ENABLED)[1:] != [b"no"])
-    except (redis.RedisError, OSError):
-        return settings_in(str(node.conf_path), read=read_files).cluster_enabled == "yes"
-
-
-def unmet_directives(cluster: LocalCluster, node: NodeFolder) -> list[str]:
-    """Return a line for each option that has not changed the cluster, which the folder held already."""
-    names = [name for name in cluster.directives if ACCEPTED[name].is_shared or name in OF_DATABASES]
-    if not names:
-        return []
-    deadline = time.monotonic() + EDITS_S
-    try:
-        wanted = settings_in(str(node.conf_path), read=read_files)
-        with connect(cluster.address_of(node)) as client:
-            while True:
-                in_force = {name: client.execute_command("CONFIG", "GET", name)[1].decode() for name in names}
-                edited = [name for name in names if ACCEPTED[name].is_shared and name != FACTOR]
-                if time.monotonic() > deadline or all(in_force[name] == wanted.show(name) for name in edited):
-                    break
-                time.sleep(EDITS_S / 40)
-    except (ConfigurationError, redis.RedisError, OSError):
-        # The log of each node says it too.
-        return []
-    return [
-        f"{name} stays {text or 'unset'}, as the cluster had it. To change it: "
-        + shlex.join(["redis-cli", "-p", str(node.port), "CONFIG", "SET", name, wanted.show(name)])
-        for name, text in in_force.items()
-        if text != wanted.show(name)
-    ]
+def urls_for_programs(url: str, settings: dict[str, str]) -> list[str]:
+    """Return the lines that say which database suits which program. `settings` is what CONFIG GET says about them."""
+    is_distributed = settings.get(CLUSTER_ENABLED) != "no"
+    of_zero = "data that outgrows a node; scripts and transactions need a {hash tag} there"
+    uses = {1: "programs that were written for one Redis", 0: of_zero if is_distributed else "the same"}
+    for each in Databases.consistency.each:
+        if settings.get(each.name) == LINEARIZABLE and (each.database or not is_distributed):
+            uses[each.database] = "job queues and locks, and other programs for one Redis: it is linearizable"
+    lines = [f"  {url}/{database:<2}  for {use}" for database, use in uses.items()]
+    advice = []
+    if is_distributed:
+        advice.append("For a program that cannot choose a database, add --cluster-enabled no before it writes a key.")
+    if not any("linearizable" in use for use in uses.values()):
+        advice.append(f"A job queue needs a linearizable database: add --db2-consistency {LINEARIZABLE}, and use /2.")
+    return [*lines, "", *advice] if advice else lines
 
 
 def tail_of(log_path: Path) -> str:

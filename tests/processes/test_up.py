@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -57,7 +58,10 @@ def test_a_node_dies_and_is_started_by_hand(tmp_path: Path) -> None:
         assert "3 nodes are up and agree on the ring" in banner
         nodes = up.nodes()
         assert [port for port, _, _ in nodes.values()] == list(range(first, first + 3))
-        assert f"redis-cli -p {first} SET greeting hello" in banner
+        assert f"redis-cli -p {first} -n 1 SET greeting hello" in banner
+        assert re.findall(r"redis://\S+", banner) == [f"redis://127.0.0.1:{first}/{each}" for each in (1, 0)]
+        assert "add --cluster-enabled no" in banner
+        assert "add --db2-consistency linearizable" in banner
         assert {ask(port, "SET", f"via:{port}", "x") for port, _, _ in nodes.values()} == {b"OK"}
         # With W=2, the last replica may get a key after the reply.
         wait_until("each node counts three keys", lambda: {ask(port, "DBSIZE") for port, _, _ in nodes.values()} == {3})
@@ -135,6 +139,31 @@ def test_a_cluster_is_started_again_with_its_data_and_one_more_node(tmp_path: Pa
         pids = [pid for _, pid, _ in up.nodes().values()]
         up.process.kill()
         wait_until("its nodes end", lambda: not any(is_alive(pid) for pid in pids))
+
+
+@pytest.mark.slow
+def test_each_option_changes_an_existing_cluster_or_is_refused(tmp_path: Path) -> None:
+    folder, first = tmp_path / "data", free_run(3)
+    with supervised(folder, "--nodes", "3", "--port", str(first), "--ring-size", "64", "--read-quorum", "1") as up:
+        up.read_until("Ctrl-C stops all nodes.")
+        assert (ask(first, "SET", "k", "1"), ask(first, "CONFIG", "SET", "read-quorum", "2")) == (b"OK", b"OK")
+        assert up.stop() == 0
+    refused = respkv("up", "--dir", str(folder), "--cluster-enabled", "no")
+    assert (refused.returncode, "refuses --cluster-enabled no" in refused.stderr) == (1, True)
+    assert all(advice in refused.stderr for advice in ("If you do not need its keys", "respkv backup FILE"))
+    assert "cluster-enabled no" not in (folder / "n2" / "respkv.conf").read_text()
+    # The files have this read quorum already, so no start takes it for an edit.
+    with supervised(folder, "--read-quorum", "1", "--db3-consistency", "linearizable") as up:
+        assert f":{first}/3   for job queues" in up.read_until("Ctrl-C stops all nodes.")
+        assert ask(first + 1, "CONFIG", "GET", "read-quorum") == [b"read-quorum", b"1"]
+        assert (ask(first, "DEL", "k"), up.stop()) == (1, 0)
+    with supervised(folder, "--cluster-enabled", "no", "--ring-size", "64") as up:
+        assert "add --" not in up.read_until("Ctrl-C stops all nodes.")
+        assert ask(first + 2, "EVAL", "return redis.call('EXISTS', KEYS[1], KEYS[2])", "2", "a", "b") == 0
+        assert up.stop() == 0
+    for name, value in (("cluster-enabled", "yes"), ("ring-size", "128")):
+        refused = respkv("up", "--dir", str(folder), f"--{name}", value)
+        assert (refused.returncode, f"cannot change; leave out --{name}" in refused.stderr) == (1, True)
 
 
 def test_wrong_arguments_are_refused_before_anything_is_written(
