@@ -220,13 +220,20 @@ class TransactionAbortedError(ClientError):
         super().__init__(f"Transaction discarded because of{reason}")
 
 
+ONE_REDIS: Final = (
+    ". If the program was written for one Redis, end its URL with /1 (redis://HOST:PORT/1). If it cannot choose a "
+    "database, send CONFIG SET cluster-enabled no while database 0 is empty"
+)
+"""The remedies behind an error that a script gets because database 0 is distributed."""
+
+
 class CrossSlotError(ClientError):
     """A script uses keys of several partitions, which may have different leaders."""
 
     code = "CROSSSLOT"
     text = (
         "Keys in request don't hash to the same slot. Give the keys of a script the same {hash tag}, such as "
-        "{user1}:name and {user1}:cart, or use a database from 1 on, where a script can use any keys"
+        "{user1}:name and {user1}:cart, or use a database from 1 on, where a script can use any keys" + ONE_REDIS
     )
 
 

@@ -218,6 +218,8 @@ class NodeStatistics:
     error_replies_total: int = 0
     errors: dict[str, int] = field(default_factory=dict)
     """Error replies by their first word."""
+    scripts_across_slots_total: int = 0
+    """Scripts that were refused because they need keys of several slots of database 0."""
     protocol_errors_total: int = 0
     peer_input_bytes: int = 0
     peer_output_bytes: int = 0

@@ -148,8 +148,10 @@ def test_status_names_both_remedies_while_scripts_are_refused():
 
     assert "CROSSSLOT" in str(scene.ask(1, "MOVE k 2")[0])
     assert not shown()
-    for script, ending in ((SCRIPT, "CONFIG RESETSTAT"), ("EVAL return(1) 2 a b", CHANGE)):
-        assert "CROSSSLOT" in str(scene.ask(1, script)[0])
+    listing, reset = "EVAL return(redis.call('KEYS','*')) 0", "CONFIG RESETSTAT"
+    for script, ending in ((SCRIPT, reset), (listing, reset), ("EVAL return(1) 2 a b", CHANGE)):
+        refusal = str(scene.ask(1, script)[0])
+        assert all(remedy in refusal for remedy in ("redis://HOST:PORT/1", CHANGE))
         text = shown()
         assert text.startswith("[INFO]")
         assert all(part in text for part in (scene.process(1).me[:8], "redis://HOST:PORT/1", CHANGE))

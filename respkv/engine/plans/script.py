@@ -42,6 +42,7 @@ from respkv.engine.spec import FIRST, Command, Where
 from respkv.engine.table import COMMANDS, INTERNAL, REDIS_VERSION, find, find_with_subcommand
 from respkv.engine.uses import with_no_touch, written_or_read
 from respkv.errors import (
+    ONE_REDIS,
     ClientError,
     CrossSlotError,
     NotReadyError,
@@ -361,7 +362,7 @@ class ScriptRun(Caller):
     def _check_in_spread(self, allowed: _Allowed) -> None:
         """Refuse a command that needs keys of other leaders. In shards, SORT checks the slots of its patterns."""
         if not is_sharded(self._prefix):
-            raise RefusalError(allowed.refusal)
+            raise RefusalError(allowed.refusal + ONE_REDIS)
         if allowed.command.lists_keys:
             raise RefusalError(f"{allowed.command.name} {_ALL_SHARDS}")
 

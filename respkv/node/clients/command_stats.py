@@ -12,7 +12,15 @@ from respkv.engine.context import Context
 from respkv.engine.slowlog import note_slow_command
 from respkv.engine.spec import Command
 from respkv.engine.table import COMMANDS
-from respkv.errors import WRITE_REFUSALS, ClientError, ClusterDownError, NoQuorumError, QuorumTimeoutError
+from respkv.errors import (
+    ONE_REDIS,
+    WRITE_REFUSALS,
+    ClientError,
+    ClusterDownError,
+    CrossSlotError,
+    NoQuorumError,
+    QuorumTimeoutError,
+)
 from respkv.metrics import NodeStatistics, kind_of
 from respkv.resp.replies import split_replies
 from respkv.resp.writer import INTERNAL_ERROR
@@ -22,6 +30,7 @@ ERROR_CODES_MAX: Final = 128
 CODE_BYTES_MAX: Final = 32
 _IN_NAMES: Final = bytes([byte if 32 < byte < 127 and byte not in b"#:" else ord("_") for byte in range(256)])
 REFUSALS: Final = (NoQuorumError.code, ClusterDownError.code)
+_REMEDY: Final = ONE_REDIS.encode()
 SLOW_S: Final = 0.1
 TRACEBACK_CHARACTERS_MAX: Final = 1500
 
@@ -61,8 +70,26 @@ class CommandStats:
 
     def get_refused(self, error: bytes) -> None:
         """Count a plain GET of a key that holds no string."""
-        self._get.statistics.failed += 1
-        self._count_error(self._get, error)
+        self.refused(self._get, error)
+
+    def refused(self, command: Command, error: bytes) -> None:
+        """Count the error of a call that is itself counted elsewhere."""
+        command.statistics.failed += 1
+        self._count_error(command, error)
+
+    def ended_together(self, command: Command, lines: list[list[bytes]], *, client: Client, microseconds: int) -> None:
+        """Record calls of a command that have taken the same time, and add them to the total."""
+        if not lines:
+            return
+        context = self._context
+        context.statistics.commands_total += len(lines)
+        command.statistics.calls += len(lines)
+        command.statistics.latencies.record(microseconds, len(lines))
+        for words in lines if 0 <= context.settings.slowlog_log_slower_than <= microseconds else ():
+            if not self._takes_slow(microseconds):
+                break
+            note_slow_command(context, words, client, microseconds)
+        self._record_latency("command", microseconds)
 
     def ended(
         self,
@@ -155,6 +182,8 @@ class CommandStats:
         code = _code_of(reply)
         if code in statistics.errors or len(statistics.errors) < ERROR_CODES_MAX:
             statistics.errors[code] = statistics.errors.get(code, 0) + count
+        if command is not None and command.group == "scripting" and (code == CrossSlotError.code or _REMEDY in reply):
+            statistics.scripts_across_slots_total += count
         if command is None or not command.needs_others or (command.group == "scripting" and not is_from_respkv(reply)):
             return
         totals, is_write = self._context.coordinator.statistics, command.is_write or command.runs_queued
