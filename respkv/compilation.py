@@ -82,9 +82,9 @@ _HOT_BY_PACKAGE: Final = {
     "commands.shared": "gathering elements expiry options element_expiry",
     "commands.sorted_sets": "basic ranges geo geo_searches",
     "commands.streams": "basic reads changes",
-    "commands.strings": "counters basic",
+    "commands.strings": "counters basic mixes",
     "node.clients": "scopes script_pipelines schedule offered redirects command_stats shortcuts session transaction "
-    "dispatch transaction_pipelines admission gaps client_writes",
+    "dispatch mixes transaction_pipelines admission gaps client_writes",
     "node.membership": "topology clock_watch probation",
     "node.peers": "sifting late_calls lost_answers rpc_server frame_handlers",
     "node.upkeep": "expiry caches eviction backlog change_collector change_streams unloading persistence cron",

@@ -28,6 +28,8 @@ PAUSE_S: Final = 0.04
 PATIENCE_S: Final = 30.0
 """A command may wait for several long scripts."""
 PIPELINE_LEN_MAX: Final = 8
+MIX_LEN_MAX: Final = 40
+"""Longer pipelines of GET and SET go to the leader (see `node.clients.mixes`)."""
 STRINGS: Final = (b"a", b"b")
 COUNTER: Final = b"counter"
 HASH: Final = b"hash"
@@ -128,7 +130,7 @@ class Pipelines(Programs):
         latest = list(dict.fromkeys(reversed(self._writes[other][-PIPELINE_LEN_MAX:]))) if not write_ratio else []
         packet: Packet = []
         reads: list[tuple[int, int, bytes, int]] = []
-        for _ in range(rng.randint(2, PIPELINE_LEN_MAX)):
+        for _ in range(rng.randint(2, MIX_LEN_MAX if is_plain and write_ratio == 0.5 else PIPELINE_LEN_MAX)):
             name, owner = rng.choice(STRINGS if is_plain else NAMES), rng.choice((me, other, other))
             if latest:
                 name, owner = latest.pop(0), other

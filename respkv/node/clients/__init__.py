@@ -12,6 +12,7 @@
 `dispatch`       runs a command here or on the leader of its key.
 `script_pipelines`  sends the pipelined scripts of a client to their leader together.
 `transaction_pipelines`  lets the pipelined transactions of a client be under way together.
+`mixes`          sends pipelines that change often between GET and SET to their leaders.
 `client_writes`  knows which commands under way may write to a database.
 `transaction`    runs the commands of an EXEC whose keys have no single leader.
 `command_stats`  counts commands and errors, and reports slow commands.

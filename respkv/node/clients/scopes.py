@@ -8,7 +8,7 @@ one batch. Otherwise the later one waits. Everything but a script waits for a sc
 write whose key this node has to load from disk.
 Rule 2: A command that needs no leader goes there if earlier commands of its scope are pending there, so that it need
 not wait. So does a pipelined read other than GET, and a pipelined GET or SET whose key has to be loaded. Otherwise a
-mix of only GETs and SETs never needs a leader.
+pipeline of only GETs and SETs needs a leader only if it changes often between them (see `mixes`).
 Rule 3: A run of GETs counts only while the replicas agree (`Reads._keep_order`).
 Rule 4: A leader that holds a command holds those that follow it in its pipeline too (`leader.blocked`).
 """
