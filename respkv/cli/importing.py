@@ -19,7 +19,7 @@ from respkv.cli.copy_commands import (
     report,
 )
 from respkv.cli.following import run_following
-from respkv.cli.output import progress_bar
+from respkv.cli.output import complain, progress_bar
 from respkv.client.connection import LOOPBACK, Address, UnreachableError, connect
 from respkv.client.redis_node import RedisNode
 from respkv.copying.follow.follower import Plan
@@ -98,6 +98,7 @@ def run_import(
     origin, cluster = RedisNode(source), RedisNode(address)
     advice = f"`{_url_of(source, 'N')} --into M` copies one database into another"
     selection = selection_of(match or "*", prefix=prefix, bitmaps=bitmaps)
+    _warn_of_keydb(origin)
     if follow:
         _refuse_same_cluster(origin, cluster, advice="--follow needs another server as its source")
         plan = Plan(
@@ -115,6 +116,15 @@ def run_import(
         raise RefusedError(f"{option} belongs to --follow. Without that, an import replaces keys and deletes none")
     with explaining_interrupts() as outcome:
         return _copy_once(origin, cluster, selection, outcome, match=match, into=into, advice=advice)
+
+
+def _warn_of_keydb(source: RedisNode) -> None:
+    """Only KeyDB has this field in INFO. Its DUMP omits the expiries of elements, and no command lists them."""
+    if "mvcc_depth" in source.info():
+        complain(
+            "warning: the source is KeyDB. Members and fields that have an expiry from EXPIREMEMBER become permanent. "
+            "To keep their expiries, restore its dump.rdb instead"
+        )
 
 
 def selection_of(match: str, *, prefix: str, bitmaps: str) -> Selection:

@@ -43,7 +43,7 @@ from respkv.copying.redis_masters import Masters
 from respkv.copying.redis_source import BATCH_BYTES_MAX, READ_PIECE_BYTES, Item, LongItem
 from respkv.copying.redis_target import Bitmap, Writer
 from respkv.copying.tally import Tally
-from respkv.datatypes.dumps import long_elements, why_incomplete
+from respkv.datatypes.dumps import long_elements, whole_payload, why_incomplete
 from respkv.datatypes.rdb import files
 from respkv.errors import INDEXES_TAKE, ClientError, RefusedError
 from respkv.resp.glob import matches
@@ -165,6 +165,7 @@ def _restore_file(
     is_snapshot_enough: bool = False,
 ) -> int:
     """Restore an RDB file. After all other checks, `prepare` gets the number of keys for each target database."""
+    _refuse_part_of_snapshot(path)
     tally = Tally("restored")
     try:
         if not path.stat().st_size:
@@ -192,6 +193,15 @@ def _restore_file(
     return report(tally, f"from {name}")
 
 
+def _refuse_part_of_snapshot(path: Path) -> None:
+    """By default, Dragonfly saves a file for each thread and one without keys. Each looks like a complete snapshot."""
+    if path.suffix == ".dfs":
+        raise RefusedError(
+            f"nothing was written, because {path} is only one of the files of a snapshot of Dragonfly. "
+            "Load them into Dragonfly, send it `SAVE RDB`, and restore the *.rdb file"
+        )
+
+
 def _check_append_only(path: Path, file: files.File, *, is_snapshot_enough: bool) -> None:
     missing = append_only.missing_writes(path, file)
     if missing and not is_snapshot_enough:
@@ -210,8 +220,9 @@ def _count_keys(file: files.File) -> dict[int, int]:
         if isinstance(record, files.Entry | files.LongEntry | files.Index):
             counts[record.database] += not isinstance(record, files.Index)
     if file.unknown_type is not None:
+        cause = "is from Dragonfly" if file.is_dragonfly else "is too new"
         raise RefusedError(
-            f"nothing was written, because the file is too new: it has a record of the type {file.unknown_type} at "
+            f"nothing was written, because the file {cause}: it has a record of the type {file.unknown_type} at "
             f"byte {file.position}, whose length respkv cannot tell. Load it into its server, and use `respkv import`"
         )
     return counts
@@ -331,9 +342,10 @@ def _items(records: Iterable[files.Record], writer: Writer, tally: Tally) -> Ite
 
 
 def _long_item(entry: files.LongEntry) -> Item | LongItem:
-    """Leave a value in the file, unless it has to be written with one command, like a plain string."""
+    """Leave a value in the file, unless it is short, or has to be written with one command, like a plain string."""
     key, expiry, value = entry.key, entry.expire_at_ms, entry.value
     elements = long_elements(value)
-    if elements is None or (elements.kind.code == STRING and not entry.is_bitmap):
-        return Item(key, expiry, value.payload())
-    return LongItem(key, expiry, elements.kind, elements, value.payload, why_incomplete(value))
+    is_short = bool(value.expiries) and value.size_bytes <= READ_PIECE_BYTES
+    if elements is None or is_short or (elements.kind.code == STRING and not entry.is_bitmap):
+        return Item(key, expiry, whole_payload(value))
+    return LongItem(key, expiry, elements.kind, elements, partial(whole_payload, value), why_incomplete(value))

@@ -7,14 +7,16 @@ them. It writes the oldest one that can hold the value, so that as many versions
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from respkv.datatypes.kinds.base import Kind, Rereading
+from respkv.datatypes.kinds.expirable import ExpirablePieces
 from respkv.datatypes.kinds.strings import dump_string
 from respkv.datatypes.kinds.table import KINDS
-from respkv.datatypes.rdb.encoding import Reader, opened, sealed
+from respkv.datatypes.rdb.dialects import DRAGONFLY_TYPES, LAST_SHARED_VERSION
+from respkv.datatypes.rdb.encoding import Reader, opened, sealed, version_of
 from respkv.datatypes.rdb.files import LongValue
 from respkv.datatypes.rdb.layouts import MODULE_VALUE, module_name, remembers_producers
 from respkv.errors import ClientError, MalformedDumpError
@@ -55,7 +57,7 @@ def restored_with_size(payload: bytes, budget: Budget | None = None) -> tuple[Va
     reader = Reader(body, 1)
     reader.budget = budget or reader.budget
     try:
-        number = _type_in(body)
+        number = _type_in(payload)
         kind = KINDS.by_reader[number]
         elements = kind.readers[number](reader)
     except _DAMAGE:
@@ -74,7 +76,8 @@ class LongElements:
 
     def __iter__(self) -> Iterator[tuple[bytes, ...]]:
         try:
-            yield from self.kind.read_in_steps(self._value.number, self._value.reader()) or ()
+            elements = self.kind.read_in_steps(self._value.number, self._value.reader()) or ()
+            yield from _with_expiries(self.kind, elements, self._value.expiries) if self._value.expiries else elements
         except _DAMAGE:
             raise MalformedDumpError from None
 
@@ -82,15 +85,39 @@ class LongElements:
 def long_elements(value: LongValue) -> LongElements | None:
     """Return the elements of a value in a file, or None if only `restored` can read or refuse it."""
     start = bytes((value.number,)) + value.reader().take(min(value.size_bytes, _MODULE_ID_BYTES))
-    kind = KINDS.by_reader.get(_type_in(start))
+    kind = KINDS.by_reader.get(_type_in(sealed(start)))
     with suppress(ClientError, *_DAMAGE):
         if kind is not None and kind.read_in_steps(value.number, value.reader()) is not None:
             return LongElements(kind, value)
     return None
 
 
+def whole_payload(value: LongValue) -> bytes:
+    """Load a value from its file, with the expiries of its elements. A damaged one is returned as it is."""
+    payload = value.payload()
+    if not value.expiries:
+        return payload
+    try:
+        kind, elements = restored(payload)
+    except ClientError:
+        return payload
+    assert kind.pieces is not None
+    return sealed(kind.pieces.dump(_with_expiries(kind, kind.pieces.divide(elements), value.expiries)) or b"")
+
+
+def _with_expiries(
+    kind: Kind[Any, Any], elements: Iterable[tuple[bytes, ...]], expiries: Mapping[bytes, int]
+) -> Iterator[tuple[bytes, ...]]:
+    """Give expiries to some elements of a hash or a set."""
+    assert isinstance(kind.pieces, ExpirablePieces)
+    for name, *value in elements:
+        yield kind.pieces.payloads.as_piece(name, value[0] if value else b"", expiries.get(name))
+
+
 def _type_in(payload: bytes) -> int | str:
-    """Return the number of the type, or the name of its module."""
+    """Return the key of `Kind.readers` for a payload: the number of its type, or a name."""
+    if payload[0] in DRAGONFLY_TYPES and version_of(payload) <= LAST_SHARED_VERSION:
+        return DRAGONFLY_TYPES[payload[0]]
     if payload[0] == MODULE_VALUE:
         with suppress(MalformedDumpError):
             return module_name(Reader(payload, 1).length())

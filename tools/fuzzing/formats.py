@@ -20,6 +20,7 @@ from respkv.config.settings import Settings
 from respkv.datatypes import dumps
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.kinds.documents import MODULE_ID
 from respkv.datatypes.kinds.streams import STREAM_KIND
 from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.rdb import encoding, values
@@ -106,7 +107,7 @@ def restore_dump(data: bytes) -> None:
         kind, collection = value.kind, Collection(CausalContext())
         part = kind.for_writing(collection.part(kind.code, _VERSION), collection)
         if isinstance(value.elements, values.ExpiringElements):
-            part = Unexpired(collection, HASH, now_ms=-1)
+            part = Unexpired(collection, kind.code, now_ms=-1)
         kind.restore(value.elements, part)
         assert all(map(is_well_formed, collection.take_deltas())), "replicas would refuse the value"
         assert dumps.restored(encoding.sealed(kind.dump(part, collection.context))).kind is kind
@@ -150,6 +151,7 @@ def dump_seeds() -> list[bytes]:
     group = b"\x01\x00\x02\x00\x02" + b"\x01\x01g\x01\x00\x01\x01" + pack_id(1, 0) + bytes(8) + b"\x01"
     group += b"\x01\x01c" + bytes(16) + b"\x01" + pack_id(1, 0)
     producers = b"\x05\x05\x01\x01p\x01\x01i\x01\x00\x01\x00"
+    cbor = b"\xa2\x61a\x83\xf6\x20\xf9\x3e\x00\x61b\xd8\x54\x42\x00\x38"
     by_type = {
         0: _compressed(b"abc" * 30),
         1: b"\x03\xc0\x01\xc1\x01\x02\xc2\x01\x02\x03\x04",
@@ -165,6 +167,11 @@ def dump_seeds() -> list[bytes]:
         25: bytes(8) + encoding.string(listpack([b"a", b"b", 0, b"c", b"d", 2**42])),
         26: node + group + producers,
         27: node + group + b"\x01" + pack_id(1, 0) + producers,
+        7: encoding.length(MODULE_ID + 1) + b"\x05" + encoding.string(cbor) + b"\x00",
+        29: b"\x00" + encoding.string(listpack([b"a", 1])) + encoding.string(listpack([0, b"b", 2])),
+        30: encoding.string(b'{"a":[1.5]}'),
+        31: b"\x02\x01a\x01b\xc0\xff\x01c\x01d\xc2\x00\x00\x00\x70",
+        32: b"\x02\x01a\xc0\xff\x01c\xc2\x00\x00\x00\x70",
         **dict.fromkeys((10, 12, 13), ziplist),
         **dict.fromkeys((16, 17, 20), pack),
     }
@@ -196,7 +203,10 @@ def rdb_file_seeds() -> list[bytes]:
     ]
     files = [b"".join(rdb_files.packed_file([record, keys[0]])) for record in keys + others]
     valkey = b"VALKEY080\xf3\x01m\x01\x00\x05\x16\x01k\x01\x01a\x01b" + bytes(8) + b"\xff" + bytes(8)
-    return [files[0], b"REDIS0004" + keys[0] + b"\xff", valkey, *[file[:-8] + bytes(8) for file in files]]
+    templates = b"REDIS0015\xf2\x07\x01\x01f\x20\x01k\x07\x01v\x1e\x01l" + encoding.string(listpack([7, 1]))
+    keydb = b"REDIS0009\x02\x01k\x01\x01a\xfa\x13keydb-subexpire-key\x01a\xfa\x14keydb-subexpire-when\x015"
+    dialects = [valkey, *[start + b"\xff" + bytes(8) for start in (templates, keydb)]]
+    return [files[0], b"REDIS0004" + keys[0] + b"\xff", *dialects, *[file[:-8] + bytes(8) for file in files]]
 
 
 # --- configuration and ACL files

@@ -19,7 +19,7 @@ from librt import strings
 
 from respkv.backup.archive import layout
 from respkv.backup.rows import pack_block, unpack_block
-from respkv.datatypes.json import texts
+from respkv.datatypes.json import cbor, texts
 from respkv.datatypes.rdb.encoding import checksum
 from respkv.errors import ClientError, DamageError, PeerProtocolError
 from respkv.resp.reply_stream import ReplyStream
@@ -102,6 +102,22 @@ def _json_paths() -> Iterator[CallPath]:
     }
     for name, data in wrong.items():
         yield raising(f"JSON, {name}", ClientError, texts.decode, data)
+
+
+def cbor2_paths(_: Path) -> Iterator[CallPath]:
+    read = partial(cbor.json_text, bytes_max=texts.TEXT_BYTES_MAX)
+    document = b"\xa2\x64name\x63Ada\x61v\x82\x19\x03\xe8\xd8\x54\x42\x00\x38"
+    yield returning("decode", b'{"name":"Ada","v":[1000,[0.5]]}', read, document)
+    wrong = {
+        "truncated": document[:-1],
+        "unknown tag": document.replace(b"\xd8\x54", b"\xd8\x1c"),
+        "damaged array of numbers": document.replace(b"\xd8\x54", b"\xd8\x55"),
+        "repeated name": document.replace(b"\x61v", b"\x64name"),
+        "text that is not UTF-8": document.replace(b"Ada", b"Ad\xff"),
+        "too deep": b"\x81" * 200,
+    }
+    for name, data in wrong.items():
+        yield raising(name, ClientError, read, data)
 
 
 def hiredis_paths(_: Path) -> Iterator[CallPath]:

@@ -15,6 +15,7 @@ LIBRARIES: dict[str, Callable[[Path], Iterator[CallPath]]] = {
     "rocksdict": tables.rocksdict_paths,
     "lupa": scripts.lupa_paths,
     "msgspec": encodings.msgspec_paths,
+    "cbor2": encodings.cbor2_paths,
     "hiredis": encodings.hiredis_paths,
     "xxhash": encodings.xxhash_paths,
     "anycrc": encodings.anycrc_paths,

@@ -10,6 +10,7 @@ from respkv.datatypes.elements.cells import Cell
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.json import orphans
+from respkv.datatypes.json.cbor import json_text
 from respkv.datatypes.json.cells import CONTENTS, DOCUMENT, ROOT, is_content, is_link, links_in
 from respkv.datatypes.json.documents import Document
 from respkv.datatypes.json.edits import packed_edits, unpacked_edits
@@ -17,16 +18,16 @@ from respkv.datatypes.json.parts import Contents, Root
 from respkv.datatypes.json.texts import TEXT_BYTES_MAX, decode, encode
 from respkv.datatypes.json.totals import NUMBERS
 from respkv.datatypes.kinds.base import Differences, HiddenKind, Kind, PartKind, Rereading
+from respkv.datatypes.rdb.dialects import DRAGONFLY_DOCUMENT
 from respkv.datatypes.rdb.encoding import Reader, length, string
 from respkv.datatypes.rdb.layouts import MODULE_VALUE
 from respkv.errors import ClientError, MalformedDumpError
 
 MODULE_NAME: Final = "ReJSON-RL"
 MODULE_ID: Final = 0x45E25238DF912C03
-"""The module id, which encodes the name and payload version 3: one string of JSON.
-
-Redis 8.8 writes a binary version 4, and still reads version 3.
-"""
+"""The module id, which encodes the name and payload version 3: one string of JSON."""
+_CBOR_MODULE_ID: Final = MODULE_ID + 1
+"""Version 4: one string of CBOR. Redis writes it since 8.8, and still reads version 3."""
 RESTORED_BYTES_MAX: Final = 8 * TEXT_BYTES_MAX
 """Merges can grow a document beyond the limit for commands, and a backup must still be able to restore it."""
 PACKED_BYTES_MAX: Final = 16 << 10
@@ -43,11 +44,20 @@ def dump_text(text: bytes) -> bytes:
 
 
 def _read(reader: Reader) -> bytes:
-    if reader.length() != MODULE_ID or reader.length() != _STRING_FIELD:
+    module_id = reader.length()
+    if module_id not in (MODULE_ID, _CBOR_MODULE_ID) or reader.length() != _STRING_FIELD:
         raise MalformedDumpError
     source = reader.string()
     if reader.length() != _END:
         raise MalformedDumpError
+    return _compact(source) if module_id == MODULE_ID else json_text(source, bytes_max=RESTORED_BYTES_MAX)
+
+
+def _read_of_dragonfly(reader: Reader) -> bytes:
+    return _compact(reader.string())
+
+
+def _compact(source: bytes) -> bytes:
     try:
         value = decode(source, bytes_max=RESTORED_BYTES_MAX)
     except ClientError:
@@ -66,7 +76,7 @@ class DocumentKind(Kind[Document, bytes]):
             numbers=None,
             feature=formats.DOCUMENTS,
             is_patched_whole=True,
-            readers={MODULE_NAME: _read},
+            readers={MODULE_NAME: _read, DRAGONFLY_DOCUMENT: _read_of_dragonfly},
             pieces=None,
         )
 
@@ -99,7 +109,10 @@ class DocumentKind(Kind[Document, bytes]):
         return 1 + len(value) // _BYTES_PER_MEMBER
 
     def rereading_for(self, payload: bytes) -> Rereading | None:
-        return None if Reader(payload, 1).length() == MODULE_ID else Rereading(b"JSON.GET", dump_text)
+        """This includes version 4. Redis rounds the short floats in it for its clients, and an import does the same."""
+        if payload[0] != MODULE_VALUE or Reader(payload, 1).length() == MODULE_ID:
+            return None
+        return Rereading(b"JSON.GET", dump_text)
 
     def edits_between(self, old: Parts, differences: dict[int, Differences]) -> bytes | None:
         if list(differences) != [CONTENTS]:

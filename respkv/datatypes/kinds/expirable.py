@@ -13,6 +13,7 @@ from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.kinds.base import ExpiryCommands, Kind, Pieces, by_section
+from respkv.datatypes.rdb.dialects import read_dragonfly_expiry
 from respkv.datatypes.rdb.encoding import Reader, length, string
 from respkv.datatypes.rdb.values import ExpiringElements, counted_head, named, with_expiries
 from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX, Deadlines, deadlines_of, has_deadlines
@@ -63,6 +64,13 @@ class Payloads:
 
     def read_expiring(self, reader: Reader) -> dict[bytes, bytes]:
         return decoded(list(self.read_timed(reader)))
+
+    def read_timed_of_dragonfly(self, reader: Reader) -> Iterator[Timed]:
+        for _ in range(reader.length()):
+            yield reader.string(), reader.string() if self.has_values else b"", read_dragonfly_expiry(reader)
+
+    def read_of_dragonfly(self, reader: Reader) -> dict[bytes, bytes]:
+        return decoded(list(self.read_timed_of_dragonfly(reader)))
 
     def as_piece(self, name: bytes, value: bytes, at_ms: int | None) -> tuple[bytes, ...]:
         """Return an element in the form of `ExpirablePieces`."""

@@ -15,9 +15,11 @@ from respkv.datatypes.kinds.base import (
     have_short_names,
 )
 from respkv.datatypes.kinds.expirable import ExpirableKind, ExpirablePieces, Payloads, Timed, decoded
+from respkv.datatypes.rdb.dialects import DRAGONFLY_HASH
 from respkv.datatypes.rdb.encoding import FileReader, Reader
+from respkv.datatypes.rdb.layouts import read_template_names
 from respkv.datatypes.rdb.listpacks import listpack_elements, ziplist_elements, zipmap_elements
-from respkv.datatypes.rdb.values import paired
+from respkv.datatypes.rdb.values import named, paired
 from respkv.datatypes.types.deadlines import Expirable
 from respkv.datatypes.types.unexpired import Unexpired
 from respkv.versions.records import HASH
@@ -44,6 +46,9 @@ class HashKind(ExpirableKind):
                 22: _expiring_strings_of_valkey,
                 24: _PAYLOADS.read_expiring,
                 25: _expiring_listpack,
+                29: _template_listpack,
+                31: _template_strings,
+                DRAGONFLY_HASH: _PAYLOADS.read_of_dragonfly,
             },
             pieces=ExpirablePieces(_PAYLOADS, measure=b"HLEN", scan=b"HSCAN", write=b"HSET", expiry=expiry),
         )
@@ -64,7 +69,8 @@ class HashKind(ExpirableKind):
         return b"listpackex" if isinstance(part, Unexpired) else b"listpack"
 
     def read_in_steps(self, number: int, reader: FileReader) -> Iterator[tuple[bytes, ...]] | None:
-        return _in_steps(number, reader) if number in {4, 22, 24} else None
+        """Type 31 is that of Dragonfly here, because a hash with a template is always loaded whole."""
+        return _in_steps(number, reader) if number in {4, 22, 24, 31} else None
 
 
 def _strings(reader: Reader) -> dict[bytes, bytes]:
@@ -81,6 +87,17 @@ def _ziplist(reader: Reader) -> dict[bytes, bytes]:
 
 def _listpack(reader: Reader) -> dict[bytes, bytes]:
     return paired(reader.elements(listpack_elements))
+
+
+def _template_listpack(reader: Reader) -> dict[bytes, bytes]:
+    """Read the field names, and a listpack with the id of their template and the values."""
+    names = read_template_names(reader)
+    return named(list(zip(names, reader.elements(listpack_elements)[1:], strict=True)))
+
+
+def _template_strings(reader: Reader) -> dict[bytes, bytes]:
+    names = read_template_names(reader)
+    return named(list(zip(names, reader.strings(len(names)), strict=True)))
 
 
 def _expiring_listpack(reader: Reader) -> dict[bytes, bytes]:
@@ -107,7 +124,11 @@ def _in_steps(number: int, reader: Reader) -> Iterator[tuple[bytes, ...]]:
         for _ in range(reader.length()):
             yield reader.string(), reader.string()
         return
-    for name, value, at_ms in _PAYLOADS.read_timed(reader) if number == 24 else _expiring_fields_of_valkey(reader):
+    if number == 22:
+        fields = _expiring_fields_of_valkey(reader)
+    else:
+        fields = _PAYLOADS.read_timed(reader) if number == 24 else _PAYLOADS.read_timed_of_dragonfly(reader)
+    for name, value, at_ms in fields:
         yield _PAYLOADS.as_piece(name, value, at_ms)
 
 

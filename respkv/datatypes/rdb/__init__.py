@@ -4,4 +4,5 @@
 `values` has what the payloads of several types share, and `streams` converts a stream.
 `filters` converts a Bloom filter.
 `files` reads and writes whole files, and `layouts` finds where each value in them ends.
+`dialects` has what KeyDB and Dragonfly add to the format.
 """

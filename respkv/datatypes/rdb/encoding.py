@@ -54,17 +54,20 @@ checksum: Final[Callable[..., int]] = anycrc.Model("CRC64-REDIS").calc
 """Returns the CRC-64 of some bytes. An optional second argument is the checksum of the preceding bytes."""
 
 
-def sealed(body: bytes) -> bytes:
-    body += VERSION.to_bytes(2, "little")
+def sealed(body: bytes, version: int = VERSION) -> bytes:
+    body += version.to_bytes(2, "little")
     return body + checksum(body).to_bytes(8, "little")
+
+
+def version_of(payload: bytes) -> int:
+    return int.from_bytes(payload[-FOOTER_BYTES:-8], "little")
 
 
 def opened(payload: bytes) -> bytes:
     """Check the footer of a payload, and return the payload without it."""
-    version = int.from_bytes(payload[-FOOTER_BYTES:-8], "little")
     if (
         len(payload) < FOOTER_BYTES
-        or version > VERSION_MAX
+        or version_of(payload) > VERSION_MAX
         or checksum(payload[:-8]) != int.from_bytes(payload[-8:], "little")
     ):
         raise ClientError("DUMP payload version or checksum are wrong")
@@ -221,6 +224,10 @@ class FileReader(Reader):
     def fork(self) -> FileReader:
         """Return a second reader at the same position."""
         return copy.copy(self)
+
+    def is_at(self, start: bytes) -> bool:
+        """Return whether these bytes come next."""
+        return self._data[self.position : self.position + len(start)] == start
 
     def skip(self, size: int) -> None:
         self.position += size

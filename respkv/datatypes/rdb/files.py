@@ -10,13 +10,15 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain
 from typing import Final, NamedTuple
 
 from respkv.datatypes.rdb import encoding
+from respkv.datatypes.rdb.dialects import KEYDB_EXPIRY, read_keydb_expiries
 from respkv.datatypes.rdb.layouts import (
+    DRAGONFLY_VALUES,
     NUMBER,
     VALKEY_VALUES,
     Layout,
@@ -31,6 +33,12 @@ from respkv.errors import ClientError, MalformedDumpError
 
 HEADER: Final = b"REDIS%04d" % encoding.VERSION
 _HEADERS: Final = re.compile(rb"REDIS(\d{4})|VALKEY(\d{3})")
+_COMPRESSED: Final = b"VCS"
+"""The start of a file that Valkey has compressed as a whole. A compressed frame follows a header of seven bytes."""
+_HOW_TO_DECOMPRESS: Final = (
+    "Valkey has compressed this file as a whole. Save it again after `CONFIG SET rdbcompression yes`, "
+    "or decompress one of `rdbcompression lz4` with `tail -c +8 FILE | lz4 -d > plain.rdb`"
+)
 START_BYTES: Final = 128
 """How many bytes from the start of a file `is_rdb` and `is_saved_by` need."""
 MARK_BYTES: Final = 40
@@ -63,16 +71,23 @@ _SKIPPED: Final = {
     _SIZES: parts(NUMBER, NUMBER),
 }
 """Records that a restored cluster does not need."""
+_IN_HEADER: Final = frozenset((_FACT, _LIBRARY, _MODULE_DATA, _HASH_TEMPLATE, _SLOT_IMPORT))
+"""The records that may precede the first database."""
 SAVED_AT: Final = b"ctime"
 """When Redis began the snapshot, in Unix seconds. The files of respkv lack this fact."""
 AOF_BASE: Final = b"aof-base"
 _AOF_PREAMBLE: Final = b"aof-preamble"
 """One of these two facts is 1 in the snapshot of an append-only file: the first since Redis 7, the second before."""
+_DRAGONFLY_VERSION: Final = b"df-ver"
 _LINEARIZABLE: Final = b"respkv-linearizable"
 _BITMAP: Final = b"respkv-bitmap"
 _INDEX: Final = b"respkv-index"
 _ALIAS: Final = b"respkv-alias"
 """An alias of the index in the next `_INDEX` record."""
+_HARMLESS_FACTS: Final = frozenset((_BITMAP, b"lua", b"slot-info", b"mvcc-tstamp"))
+"""The other facts that stand among keys: a cached script, Valkey's size of a slot, and KeyDB's version of a key."""
+_WITH_EXPIRABLE_ELEMENTS: Final = frozenset((2, 4, 9, 11, 13, 16, 20))
+"""The RDB types of hashes and sets."""
 
 
 class Entry(NamedTuple):
@@ -89,18 +104,20 @@ class Entry(NamedTuple):
 
 
 class LongValue(NamedTuple):
-    """A large value that is not loaded, but read from its file on demand."""
+    """A value that is not loaded, but read from its file on demand, because it is large or has `expiries`."""
 
     number: int
     """The RDB type of the value."""
     start: encoding.FileReader
     size_bytes: int
+    expiries: Mapping[bytes, int]
+    """When elements expire, in unix ms, if KeyDB has saved that after the value. `dumps` applies them."""
 
     def reader(self) -> encoding.FileReader:
         return self.start.fork()
 
     def payload(self) -> bytes:
-        """Read the whole value, and return it as a payload of DUMP."""
+        """Read the whole value, and return it as a payload of DUMP, without `expiries`."""
         return encoding.sealed(bytes((self.number,)) + self.reader().take(self.size_bytes))
 
 
@@ -240,7 +257,8 @@ class File:
         """
         header = _HEADERS.fullmatch(data[: len(HEADER)])
         if not header:
-            raise ClientError("this is not a file of Redis")
+            is_compressed = data[: len(_COMPRESSED)] == _COMPRESSED
+            raise ClientError(_HOW_TO_DECOMPRESS if is_compressed else "this is not a file of Redis")
         version = int(header[1] or header[2])
         if version > encoding.VERSION_MAX:
             raise ClientError("the file was written by a later version of Redis than respkv knows")
@@ -256,6 +274,7 @@ class File:
         self.linearizable: set[int] = set()
         """The databases that were linearizable, as far as the file has been read."""
         self.facts = _facts_of_redis(data)
+        self.is_dragonfly = _DRAGONFLY_VERSION in self.facts
         self.is_append_only = b"1" in {self.facts.get(AOF_BASE), self.facts.get(_AOF_PREAMBLE)}
         self.command_bytes = 0
         """The size of the commands that follow the snapshot in an append-only file."""
@@ -291,19 +310,23 @@ class File:
             yield self._rest("the file is damaged there")
 
     def _records(self) -> Iterator[Record]:
-        layouts = RedisLayouts(self._version)
-        values = VALKEY_VALUES if self._is_valkey else layouts.values
+        layouts = RedisLayouts(self._data, self._version)
+        values = VALKEY_VALUES if self._is_valkey else DRAGONFLY_VALUES if self.is_dragonfly else layouts.values
         database, expire_at_ms, is_bitmap = 0, 0, False
+        is_in_header = True
         extras: dict[bytes, str] = {}  # What the next key has that cannot be restored, and why.
         reader = encoding.FileReader(self._data, self.position, self._release)
         while True:
             kind = reader.byte()
+            is_in_header &= kind in _IN_HEADER
             if kind in values:
-                key, value = reader.string(), self._value(kind, values[kind], reader)
+                key = reader.string()
+                has_template = kind in layouts.template_types and not self.is_dragonfly
+                value = layouts.read_hash(kind, reader) if has_template else self._value(kind, values[kind], reader)
                 if isinstance(value, bytes):
                     yield Entry(key, expire_at_ms, value, database, is_bitmap)
                 else:
-                    yield LongEntry(key, expire_at_ms, value, database, is_bitmap)
+                    yield from _long_records(LongEntry(key, expire_at_ms, value, database, is_bitmap))
                 for what, reason in extras.items():
                     yield Omission(what + b" of " + key, reason)
                 expire_at_ms, extras, is_bitmap = 0, {}, False
@@ -321,7 +344,7 @@ class File:
             elif kind == _FACT:
                 name = reader.string()
                 is_bitmap |= name == _BITMAP
-                yield from self._fact(name, reader)
+                yield from self._fact(name, reader, is_in_header=is_in_header)
             elif kind != _END:
                 self.unknown_type = kind
                 yield self._rest(f"respkv does not know where a record of the type {kind} ends")
@@ -333,15 +356,17 @@ class File:
             self.position = reader.position
 
     def _value(self, number: int, skip: Layout, reader: encoding.FileReader) -> bytes | LongValue:
-        """Advance past a value. Returns its payload, or a `LongValue` if it is too large to load."""
+        """Advance past a value. Returns its payload, or a `LongValue` if it is too large to load or has expiries."""
         start, unpacked_before = reader.position, reader.unpacked_bytes
         skip(reader)
         size = reader.position - start
-        if size + reader.unpacked_bytes - unpacked_before > self._whole_bytes_max:
-            return LongValue(number, encoding.FileReader(self._data, start, self._release), size)
+        if size + reader.unpacked_bytes - unpacked_before > self._whole_bytes_max or reader.is_at(KEYDB_EXPIRY):
+            first = encoding.FileReader(self._data, start, self._release)
+            return LongValue(number, first, size, read_keydb_expiries(reader))
         return encoding.sealed(bytes((number,)) + self._data[start : reader.position])
 
-    def _fact(self, name: bytes, reader: encoding.Reader) -> Iterator[Index]:
+    def _fact(self, name: bytes, reader: encoding.Reader, *, is_in_header: bool) -> Iterator[Index | Omission]:
+        """Read an auxiliary record. One in the header describes the server. A later one may belong to a key."""
         if name == _ALIAS:
             self._aliases.append(reader.string())
         elif name == _INDEX:
@@ -349,6 +374,9 @@ class File:
             yield _index_in(reader.string(), aliases)
         elif name != _LINEARIZABLE:
             reader.skip_string()
+            if not is_in_header and name not in _HARMLESS_FACTS:
+                reason = "respkv does not know this auxiliary record, which may belong to the key next to it"
+                yield Omission(b"%b at byte %d" % (name, self.position), reason)
         elif (number := reader.string()).isdigit():
             self.linearizable.add(int(number))
 
@@ -373,6 +401,16 @@ class File:
         return Omission(b"everything from byte %d of %d on" % (self.position, len(self._data)), reason)
 
 
+def _long_records(entry: LongEntry) -> Iterator[LongEntry | Omission]:
+    """Yield a key, and name the expiries that its type cannot keep. KeyDB also has them in sorted sets."""
+    if entry.value.expiries and entry.value.number not in _WITH_EXPIRABLE_ELEMENTS:
+        yield entry._replace(value=entry.value._replace(expiries={}))
+        reason = "in respkv only the elements of hashes and sets can expire, so these members are now permanent"
+        yield Omission(b"the expiries of the members of " + entry.key, reason)
+    else:
+        yield entry
+
+
 def _record_of_redis(kind: int, reader: encoding.Reader, layouts: RedisLayouts) -> dict[bytes, str]:
     """Read a record that Valkey lacks. Returns what the next key loses with it, and why."""
     if kind == _HASH_TEMPLATE:
@@ -385,11 +423,11 @@ def _record_of_redis(kind: int, reader: encoding.Reader, layouts: RedisLayouts) 
 
 
 def _facts_of_redis(data: bytes) -> dict[bytes, bytes]:
-    """Return the facts before the first other record that say when and why Redis has saved the file."""
+    """Return the facts before the first other record that say when, why and by which server the file was saved."""
     reader, facts = encoding.Reader(data, len(HEADER)), {}
     with suppress(MalformedDumpError):
         while reader.byte() == _FACT:
-            if (name := reader.string()) in {SAVED_AT, AOF_BASE, _AOF_PREAMBLE}:
+            if (name := reader.string()) in {SAVED_AT, AOF_BASE, _AOF_PREAMBLE, _DRAGONFLY_VERSION}:
                 facts[name] = reader.string()
             else:
                 reader.skip_string()
