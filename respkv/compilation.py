@@ -51,7 +51,7 @@ _HOT_BY_PACKAGE: Final = {
     "storage": "log_format timetables overdue key_counts freeze hash_trees section_rows garbage open_collections "
     "tree_changes dirty_keys changes cached_rows reference_bits residency store load_queue direct_rows "
     "cold_reapable long_rows section_cache paged_rows stored_collections collection_freeze store_loading "
-    "store_unloading store_flushing large_keys partition_bounds",
+    "store_unloading store_flushing large_keys partition_bounds unread_totals",
     "storage.disk": "log tables",
     "search": "arguments effort documents query_reader query_stop_words query_words query_filters "
     "query_groups query_dialect_1 query_parser requests selection ranking replies",

@@ -244,10 +244,11 @@ class LocalNode:
     def _up_to_date(self, partition: int, first: int, end: int) -> list[int] | None:
         """Apply pending changes, and return the hashes of a range of leaves, or None if too many are pending.
 
-        A spoilt tree has none: the startup scan would add the unread rows to a corrected leaf a second time.
+        A spoilt or unread partition has none: the startup scan would correct a leaf a second time.
         """
         store = self.store
-        if partition in store.trees.spoilt or store.tree_changes.count() > CHANGES_PER_READ:
+        is_unsettled = partition in store.trees.spoilt or partition in store.residency.unread
+        if is_unsettled or store.tree_changes.count() > CHANGES_PER_READ:
             return None
         return store.trees.part(partition, first, end) if store.update_trees(CHANGES_PER_READ) else None
 

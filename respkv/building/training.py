@@ -112,6 +112,8 @@ UNSIMULATED = {
     "transport/packets": "_header cut feed",
     "background/loop_share": "take",
     "storage/log_format": "record_checksum pack_record_header",
+    "storage/unread_totals": "note",
+    "storage/key_counts": "add_record add add_unread",
     "storage/disk/log": "append_all",
     "storage/disk/tables": "get_many get_cached get_raw write _read_batch",
     "backup/export": "_add_block _dumped",

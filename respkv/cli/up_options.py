@@ -7,7 +7,7 @@ itself, and its files only count when it is created. Those need CONFIG SET, and 
 from __future__ import annotations
 
 import time
-from typing import Final
+from typing import Any, Final
 
 import redis
 
@@ -71,7 +71,7 @@ def apply_options(cluster: LocalCluster, node: NodeFolder) -> None:
                 raise RefusedError(f"the cluster in {cluster.folder} refuses {options}: {reason}")
 
 
-def in_force(client: redis.Redis, *patterns: str) -> dict[str, str]:
+def in_force(client: Any, *patterns: str) -> dict[str, str]:
     """Return the reply to CONFIG GET, or nothing if the options have renamed or forbidden that command."""
     try:
         words = [word.decode() for word in client.execute_command("CONFIG", "GET", *patterns)]
@@ -80,12 +80,12 @@ def in_force(client: redis.Redis, *patterns: str) -> dict[str, str]:
     return dict(zip(words[::2], words[1::2], strict=True))
 
 
-def _unmet(client: redis.Redis, wanted: dict[str, str]) -> dict[str, str]:
+def _unmet(client: Any, wanted: dict[str, str]) -> dict[str, str]:
     """Return the values in force that differ from the wanted ones."""
     return {name: text for name, text in in_force(client, *wanted).items() if text != wanted[name]}
 
 
-def _set(client: redis.Redis, values: dict[str, str]) -> str:
+def _set(client: Any, values: dict[str, str]) -> str:
     """Send CONFIG SET, and return why it was refused, or nothing."""
     deadline = time.monotonic() + RETRIES_S
     while True:

@@ -42,6 +42,8 @@ FREEZE_S: Final = 4.0
 """The longest wait for the tables in step 3. The log keeps what they lack."""
 LAST_COMMANDS_S: Final = 2.0
 """The limit of step 4. Commands keep coming for partitions that no other replica can lead."""
+SUMMARY_S: Final = 1.5
+"""The summary for the next start is saved after step 4, if this much of `shutdown-timeout` is left."""
 
 
 class Stopping:
@@ -72,6 +74,7 @@ class Stopping:
         self.code: int | None = None
         """The exit code, once the node is stopping."""
         self._deadline = math.inf
+        self._began = math.inf
         self._is_signalled = False
         self._order = StopOrder(local)
         self._awaits_turn = False
@@ -103,6 +106,7 @@ class Stopping:
     def _shut_down(self, *, is_hurried: bool) -> None:
         """Stop because an operator wants it: in this turn if `is_hurried`, otherwise after the steps above."""
         was_stopping, self.code = self.code is not None, 0
+        self._began = min(self._began, self._turn.now)
         if is_hurried:
             self._deadline = self._turn.now
         elif not was_stopping:
@@ -127,6 +131,9 @@ class Stopping:
             return False
         # Commands like BLPOP may wait for ever.
         return not any(client.pending and client.unblock is None for client in self._admission.clients.values())
+
+    def has_time_for_summary(self, now: float) -> bool:
+        return self.code == 0 and now + SUMMARY_S <= self._began + self._settings.shutdown_timeout
 
     def next_due(self) -> float:
         return self._deadline if self._deadline > self._turn.now else math.inf

@@ -90,6 +90,7 @@ An operator and the files of nodes:
 Large collections:
 
 `paging_scenario`   how seeds draw tiny sections and their faults, and what a seed means with `--paged`
+`summaries`         saves the summary at a clean stop, and compares each installed one with a scan
 `section_faults`    sections leave memory after each turn, and their reads take time or fail
 `stored_units`      reads collections for the checks, without changing what a node has in memory
 `sections_at_rest`  the checks of rows, orders and accounts of memory at rest

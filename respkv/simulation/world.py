@@ -221,7 +221,7 @@ class World:
             return f"n{process.index} has requests in flight"
         if node.membership.application_value(process.me, CLEANUP) != f"{node.cluster.ring.epoch}.0":
             return f"n{process.index} may have copies that belong to others"
-        if node.store.trees.spoilt:
+        if node.store.trees.spoilt or node.store.residency.unread:
             return f"n{process.index} still counts its keys, after a start or a flush"
         return ""
 

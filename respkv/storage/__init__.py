@@ -31,6 +31,8 @@ start. A *turn* is one iteration of the event loop. To *reap* a tombstone is to 
 `cached_rows`         reads rows within a turn, if that needs no disk
 `direct_rows`         writes and deletes the rows of moving partitions without bringing them into memory
 `residency`           whether all records are in memory, and which ones may leave it
+`summary`             the counts and hash trees that a clean stop saves for the next start
+`unread_totals`       what that summary says about the rows that the startup scan has not read yet
 `reference_bits`      marks recently used records, which stay in memory longer
 `load_queue`          requests that wait for records from the tables
 `long_rows`           the sizes of long records that are only in the tables

@@ -9,8 +9,8 @@ Rule 1: The key is not in memory. Memory would hide the row, and may have a vers
 Rule 2: The key is not dirty. A freeze deletes the row of a dirty key that is not in memory.
 Rule 3: No request waits for the key. A load in progress would return the row as it was before.
 Rule 4: The partition is not hidden. Hidden records always stay in memory.
-Rule 5: The partition's hash tree is not `spoilt` (invalid). Otherwise its keys are being recounted, and the row would
-be counted twice or not at all.
+Rule 5: The partition has no unread rows, and its hash tree is not `spoilt` (invalid). Otherwise the row would be
+counted twice or not at all.
 Rule 6: No scan of the partition is in progress. A scan assumes that a row is current unless its key is in memory.
 Rule 7: Copies and deletions are logged in the same turn. The tables have no log of their own, and the archive reads
 only the commit log.
@@ -141,7 +141,7 @@ class DirectRows:
         """Return the row of a key, ABSENT if it has none, or None if the key has to go through memory."""
         if self._is_in_memory(partition, key) or self._is_dirty(partition, key) or self._is_awaited(key):
             return None
-        if self._is_hidden(partition) or self._is_spoilt(partition) or self._is_scanned(partition):
+        if self._is_hidden(partition) or self._is_being_counted(partition) or self._is_scanned(partition):
             return None
         if self._store.residency.resident:
             return ABSENT
@@ -160,8 +160,8 @@ class DirectRows:
     def _is_hidden(self, partition: int) -> bool:
         return self._store.layout.is_hidden(partition)
 
-    def _is_spoilt(self, partition: int) -> bool:
-        return partition in self._store.trees.spoilt
+    def _is_being_counted(self, partition: int) -> bool:
+        return partition in self._store.trees.spoilt or partition in self._store.residency.unread
 
     def _is_scanned(self, partition: int) -> bool:
         return partition in self._scanned

@@ -62,6 +62,14 @@ class HashTrees:
         self._leaves_of(partition)[place >> self.shift] ^= difference
         self.roots[partition] ^= difference
 
+    def toggle(self, partition: int, leaves: Sequence[int]) -> None:
+        """Add the records of which `leaves` were computed, or remove them if the tree has them."""
+        if any(leaves):
+            own = self._leaves_of(partition)
+            for number, leaf in enumerate(leaves):
+                own[number] ^= leaf
+                self.roots[partition] ^= leaf
+
     def leaves(self, partition: int) -> Sequence[int]:
         """All leaves of a partition, or none if it never had a record."""
         return self._leaves[partition] or ()

@@ -21,7 +21,8 @@ adds those entries to each partition (`take_unchecked`).
 Rule 3: Lifting the limit loads nothing. The store stays bounded as long as any record is only in the tables.
 Rule 4: The following stay in memory: records that the tables lack or that a request waits for, the records of hidden
 partitions, and large collections before format 8.
-Rule 5: Counts and hash trees cover the keys in memory, and the rows that the startup scan has already read.
+Rule 5: Counts and hash trees cover the keys in memory, and the rows that the startup scan has already read. In
+*summarized* partitions they cover the unread rows too (`unread_totals`). Other unread rows are *uncounted*.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from respkv.placement.layout import Layout
 from respkv.storage.dirty_keys import DirtyKeys
 from respkv.storage.garbage import FREED_PER_TURN
 from respkv.storage.hash_trees import HASH_MAX
-from respkv.storage.key_counts import KeyCounts
+from respkv.storage.key_counts import KeyCounts, Totals
 from respkv.storage.open_collections import OpenCollections
 from respkv.storage.reference_bits import ReferenceBits
 from respkv.versions.records import ABSENT, STAMP_BYTES, holds_value
@@ -64,7 +65,9 @@ class Residency:
         dirty: DirtyKeys,
         elements: OpenCollections,
         key_counts: KeyCounts,
+        summarized: dict[int, Totals],
     ) -> None:
+        self._summarized = summarized
         self._layout = layout
         self._shards = shards
         self._dirty = dirty
@@ -212,22 +215,39 @@ class Residency:
     def has_unread(self, partitions: Iterable[int]) -> bool:
         return len(self.unread) > 0 and not self.unread.keys().isdisjoint(partitions)
 
+    def is_counting(self) -> bool:
+        """Return whether any rows are uncounted."""
+        return len(self.unread) > len(self._summarized)
+
+    def has_uncounted(self, partitions: Iterable[int]) -> bool:
+        return self.is_counting() and not (self.unread.keys() - self._summarized.keys()).isdisjoint(partitions)
+
+    def next_unread(self) -> int:
+        """Return the partition to scan next: an uncounted one first, and the last of these, which are often small."""
+        for partition in reversed(self.unread):
+            if partition not in self._summarized or not self.is_counting():
+                return partition
+        raise AssertionError("no partition is unread")
+
     def unread_rows_count(self) -> int:
         """Return about how many rows are unread."""
         return sum([sizes[0] for sizes in self._unread_sizes.values()])
 
+    def uncounted_rows_count(self) -> int:
+        return sum([sizes[0] for partition, sizes in self._unread_sizes.items() if partition not in self._summarized])
+
     def unread_keys_count(self, partition: int) -> int:
         """Estimate how many keys of a partition are not counted yet. Unlike `unread_size`, this may return 0."""
-        return self._unread_sizes.get(partition, (0, 0, 0))[1]
+        return 0 if partition in self._summarized else self._unread_sizes.get(partition, (0, 0, 0))[1]
 
     def unread_size(self, partitions: range) -> tuple[int, int]:
         """Estimate how many keys and bytes of some partitions are not counted yet.
 
-        Each unread partition counts as at least one key, so that it is not mistaken for empty.
+        Each uncounted partition counts as at least one key, so that it is not mistaken for empty.
         """
         keys_count = size = 0
-        for partition in self.unread:
-            if partition in partitions:
+        for partition in self.unread if self.is_counting() else ():
+            if partition in partitions and partition not in self._summarized:
                 sizes = self._unread_sizes.get(partition, (0, 0, 0))
                 keys_count, size = keys_count + max(sizes[1], 1), size + sizes[2]
         return keys_count, size

@@ -76,6 +76,7 @@ def loaded(store: Store, partition: int, key: bytes, record: bytes | None) -> No
     elif store.flush_stamps[partition]:
         record = without_flushed(record, store.flush_stamps[partition])
     if record and store.residency.unread and store.residency.is_unread(partition, key):
+        store.unread_totals.note(partition, key, record, -1)
         store.count_row(partition, key, record, memory_bytes_max=0, keeps_dead=True)
     else:
         store.add_unchanged(partition, key, record)
@@ -93,6 +94,7 @@ def _load_root(store: Store, partition: int, key: bytes, root: bytes) -> None:
         store.add_unchanged(partition, key, identity(root))
         store.key_counts.load(partition, key, identity(root))
     else:
+        store.unread_totals.note(partition, key, identity(root), -1, cells_bytes=cells_bytes(root))
         store.count_row(partition, key, identity(root), memory_bytes_max=0, keeps_dead=True)
     store.elements.hold_root(key, root)
     if _is_partly_flushed(store, partition, root):
@@ -148,6 +150,7 @@ def startup_scan(
         # The large collections of earlier formats are always in memory.
         elif not refers_to_rows(record):
             left = without_flushed(record, flush_stamp) if flush_stamp else record
+            store.unread_totals.note(partition, key, left, -1)
             store.count_row(partition, key, left, memory_bytes_max=bytes_max, keeps_dead=False)
     if next_hash is None:
         end_startup_scan(store, partition)
@@ -165,6 +168,7 @@ def _startup_scan_root(store: Store, partition: int, key: bytes, root: bytes, *,
         # Load the collection, because its hash in the tree depends on which elements the flush has left.
         _load_root(store, partition, key, root)
     else:
+        store.unread_totals.note(partition, key, identity(root), -1, cells_bytes=cells_bytes(root))
         store.count_row(partition, key, identity(root), memory_bytes_max=memory_bytes_max, keeps_dead=False)
         if key in store.partitions[partition]:
             store.elements.hold_root(key, root)
@@ -174,6 +178,7 @@ def _startup_scan_root(store: Store, partition: int, key: bytes, root: bytes, *,
 
 
 def end_startup_scan(store: Store, partition: int) -> None:
+    store.unread_totals.end(partition)
     store.residency.end_startup_scan(partition)
     if partition not in store.unswept:
         store.trees.trust(partition)

@@ -89,6 +89,13 @@ class _Slots:
     def first_ms(self) -> int:
         return self._heap[0][0] if self._heap else NEVER_MS
 
+    def earliest(self, keys_min: int) -> list[tuple[int, bytes]]:
+        found: list[tuple[int, bytes]] = []
+        for at_ms, _, slot in sorted(self._heap):
+            if len(found) < keys_min:
+                found += [(at_ms, key) for key in slot.keys]
+        return found
+
     def take(self, now_ms: int, keys_max: int) -> list[bytes]:
         found: list[bytes] = []
         while len(found) < keys_max and self.first_ms() <= now_ms:
@@ -123,6 +130,10 @@ class Timetable:
     def first_ms(self) -> int:
         """Return when the next key may become due."""
         return min(self._near.first_ms(), self._far.first_ms())
+
+    def earliest(self, keys_min: int) -> list[tuple[int, bytes]]:
+        """Return (time, key) of at least the first so many keys, in any order."""
+        return self._near.earliest(keys_min) + self._far.earliest(keys_min)
 
     def take(self, now_ms: int, keys_max: int) -> list[bytes]:
         """Remove and return due keys. Keys that may have expired come before keys that only need rescheduling."""
@@ -259,6 +270,16 @@ class ColdTimetable:
 
     def first_ms(self) -> int:
         return self._times[0] if self._times else NEVER_MS
+
+    def earliest(self, keys_min: int) -> list[tuple[int, bytes]]:
+        """Like `Timetable.earliest`."""
+        found: list[tuple[int, bytes]] = []
+        for slot in self._slots:
+            if len(found) < keys_min:
+                copy = _ColdSlot(slot.first_ms)
+                copy.packed = bytearray(slot.packed)
+                found += copy.take(keys_min)
+        return found
 
     def is_backed_up(self, now_ms: int) -> bool:
         """Return whether due keys have waited for long, or take much of the memory limit."""

@@ -7,7 +7,7 @@ import pytest
 from respkv.engine.table import COMMANDS, INTERNAL
 from respkv.leader.internal_names import MIX
 from respkv.node.clients import mixes
-from tests.node.test_pipeline_order import Lab
+from tests.support.pipeline_lab import Lab
 
 pytestmark = pytest.mark.slow
 

@@ -160,7 +160,7 @@ def randomkey(request: Request) -> Steps:
 def _sample_by_own_sizes(walk: Walk, partitions: Sequence[int]) -> Generator[Step, Any, list[bytes]]:
     """Return some keys of a random partition, if this node is a replica of all and so need not ask for their sizes."""
     context, route = walk.context, walk.only_route(partitions)
-    if route is None or not route.local_confirms or context.store.residency.has_unread(partitions):
+    if route is None or not route.local_confirms or context.store.residency.has_uncounted(partitions):
         return []
     sizes = context.store.key_counts.sizes_of(range(partitions[0], partitions[-1] + 1))
     if not sizes.total or context.me in context.live.behind():

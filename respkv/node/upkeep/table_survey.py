@@ -2,10 +2,11 @@
 
 The *startup scan* gives each row to the store once. That rebuilds the counts of keys, the hash trees and the
 timetables, and fills memory. It also runs after a flush, for partitions whose tables may have records above the flush
-stamp.
+stamp. After a clean stop, a summary has the counts and trees already (`storage.summary`). Then the node is ready at
+once, and the scan only checks them, at the pace of other background work.
 
-Rule 1: A partition that is unread is not empty. Its counts are too low and its tree is spoilt, so whoever needs them
-asks `Residency.unread` first.
+Rule 1: A partition that is uncounted is not empty. Its counts are too low and its tree is spoilt, so whoever needs them
+asks `Residency.has_uncounted` first.
 Rule 2: The rows of a scan are counted in the turn in which they arrive. No key that has changed since the scan began
 can have left memory by then (rule 3 of `server.disk`).
 """
@@ -24,6 +25,7 @@ from respkv.transport.steps import Result, Step, Steps
 ROWS_PER_STEP: Final = 2000
 SPARING_ROWS_PER_STEP: Final = 250
 """While there are clients. Such a step takes about a millisecond."""
+OTHER_ROWS: Final = "the disk has other rows than at the last stop"
 
 
 class StartupScan:
@@ -35,13 +37,16 @@ class StartupScan:
         self._residency = local.store.residency
         self.is_under_way = False
         self.is_first = bool(self._residency.unread)
-        """Whether the startup scan has not ended yet."""
+        """Whether the first scan since the start has not ended yet."""
+        self._is_starting = self._residency.is_counting()
+        """Whether that scan still has rows to count, so that the node is not ready."""
+        self._corrected_count = 0
         self._began = local.turn.now
         self._rows_count = 0
         """How many rows the present scan has read."""
 
     def next_due(self) -> float:
-        is_due = bool(self._residency.unread) or self.is_first
+        is_due = bool(self._residency.unread) or self.is_first or self._has_corrections()
         return self._local.turn.now if is_due and not self.is_under_way else math.inf
 
     def tick(self) -> None:
@@ -51,23 +56,31 @@ class StartupScan:
     def _ended(self, _: bytes) -> None:
         self.is_under_way = False
 
+    def is_counting(self) -> bool:
+        return self.is_under_way and self._residency.is_counting()
+
     def percent_left(self) -> int:
-        """Return about how much is left to read. It is 0 only if no partition is unread."""
-        if not self._residency.unread:
-            return 0
-        left_count = self._residency.unread_rows_count()
+        """Return about how much is left to count. It is 0 only if no partition is uncounted."""
+        return self._percent(self._residency.uncounted_rows_count()) if self._residency.is_counting() else 0
+
+    def _percent(self, left_count: int) -> int:
         return max(100 * left_count // max(left_count + self._rows_count, 1), 1)
 
-    # INFO survey_percent_left: What remains of the startup scan, in percent.
-    # INFO surveying_since_start: 1 until the first startup scan has ended.
+    # INFO survey_percent_left: What the startup scan has yet to count, in percent.
+    # INFO surveying_since_start: 1 until all keys are counted after a start.
+    # INFO unread_percent: What the startup scan has yet to read, including rows that the summary has counted.
     def info(self) -> dict[str, int]:
-        return {"survey_percent_left": self.percent_left(), "surveying_since_start": int(self.is_first)}
+        residency = self._residency
+        return {
+            "survey_percent_left": self.percent_left(),
+            "surveying_since_start": int(self._is_starting),
+            "unread_percent": self._percent(residency.unread_rows_count()) if residency.unread else 0,
+        }
 
     def _run(self) -> Steps:
         local, unread = self._local, self._residency.unread
         while unread:
-            # The last partitions are those of databases that are together. They are often small.
-            partition = next(reversed(unread))
+            partition = self._residency.next_unread()
             cursor = unread[partition]
             is_sparing = local.background.pace().is_sparing and not local.turn.is_background
             rows_max = SPARING_ROWS_PER_STEP if is_sparing else ROWS_PER_STEP
@@ -78,15 +91,23 @@ class StartupScan:
                     local.store, partition, rows, next_hash, memory_bytes_max=self._limit.bytes_max()
                 )
                 self._rows_count += len(rows)
+            self._is_starting = self._is_starting and self._residency.is_counting()
             if rows:
-                # The node is not ready before its first scan has ended.
-                yield from local.background.step(is_urgent=self.is_first)
+                yield from local.background.step(is_urgent=self._is_starting)
+        self._is_starting = False
+        if self._has_corrections():
+            count = local.store.unread_totals.corrected_count - self._corrected_count
+            self._corrected_count += count
+            local.turn.events.append(("warning", f"{OTHER_ROWS} in {count} partitions. Anti-entropy repairs them"))
         if self.is_first:
             self.is_first = False
             text = f"has read the other {self._rows_count} rows of its tables in {local.turn.now - self._began:.1f} s"
             local.turn.events.append(("notice", text))
         yield from self._lift_bound()
         return b""
+
+    def _has_corrections(self) -> bool:
+        return self._local.store.unread_totals.corrected_count > self._corrected_count
 
     def _lift_bound(self) -> Generator[Step, Any, None]:
         """Without `maxmemory`, stop keeping entries for keys that do not exist."""

@@ -2,6 +2,7 @@
 
     lock      only one process may use the directory
     state/    small files
+    summary   a cache of counts and hash trees, from a clean stop to the next start
     log/      the commit log and its mark
     tables/   RocksDB
     holds/    hard links to the log and the tables, for backups and the archive
@@ -51,6 +52,7 @@ from respkv.storage.small_files import (
     TABLES_DAMAGED_NAME,
 )
 
+SUMMARY_NAME: Final = "summary"
 _STATE_NAME: Final = re.compile(r"[a-z0-9][a-z0-9-]*")
 _PARTS: Final = ("log", "state", "tables")
 _WATERMARK = struct.Struct(f">{SALT_BYTES}s{OWNER_BYTES}sQ")
@@ -210,6 +212,19 @@ class DataDirectory:
         with trying_to(f"delete {path}"):
             path.unlink(missing_ok=True)
         sync_directory(path.parent)
+
+    def keep_summary(self, content: bytes) -> None:
+        """It is no small file, because earlier releases take a damaged one of these for lost data."""
+        write_atomic(self.path / SUMMARY_NAME, content)
+
+    def take_summary(self) -> bytes | None:
+        """Read and delete the summary. Returns None if it is missing or unreadable."""
+        path, content = self.path / SUMMARY_NAME, None
+        with suppress(ConfigurationError, DamageError, StorageError, OSError):
+            content = read_checked(path)
+        with suppress(OSError):
+            path.unlink(missing_ok=True)
+        return content
 
     def set_aside_data(self, *also: str) -> None:
         """Rename the log and the tables, so that the node starts empty.
