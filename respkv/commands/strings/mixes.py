@@ -27,18 +27,20 @@ def mix(db: Keyspace, words: list[bytes]) -> bytes:
     """
     replies: list[bytes] = []
     for key, value in _decode(words[-1]):
-        try:
-            if value is None:
-                reply = db.call(get, [b"GET", key], [key])
-            else:
-                reply = db.call(set_led, [b"SET", key, value], [key])
-        except (NotReadyError, RefusalError):
-            break
-        except ClientError as error:
-            reply = error.reply()
-        finally:
-            db.end()
-        if len(reply) > LONG_VALUE_BYTES:
+        reply = _run(db, key, value)
+        if not reply or len(reply) > LONG_VALUE_BYTES:
             break
         replies.append(reply)
     return bulks(replies)
+
+
+def _run(db: Keyspace, key: bytes, value: bytes | None) -> bytes:
+    """Return the reply to one command, or nothing if it has to wait or is refused."""
+    try:
+        return db.call(get, [b"GET", key], [key]) if value is None else db.call(set_led, [b"SET", key, value], [key])
+    except (NotReadyError, RefusalError):
+        return b""
+    except ClientError as error:
+        return error.reply()
+    finally:
+        db.end()
