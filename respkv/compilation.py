@@ -250,4 +250,5 @@ def _build(scratch: Path, *, output: Path, report: Progress) -> None:
             build.kill()
             raise
     if build.returncode != 0:
+        lines = [line for line in lines if ": warning: " not in line] or lines
         raise CompileError("\n".join(lines[-LINES_SHOWN:]) or f"the build ended with code {build.returncode}")
