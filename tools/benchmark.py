@@ -5,7 +5,7 @@
     python tools/benchmark.py --loads         caches, queues, scans, YCSB, Celery: processor time, latency, memory
     python tools/benchmark.py --sweep         the CPU time of every command, with 100 and with 10,000 elements
     python tools/benchmark.py --idle          what idling and a request cost with 1, 3, 9 and 32 nodes
-    python tools/benchmark.py --more-nodes    the CPU time of turns on 3, 16 and 64 simulated nodes; --plot draws it
+    python tools/benchmark.py --more-nodes    the calls and frames of a request on 3, 16 and 64 simulated nodes
     python tools/benchmark.py --large         a million elements in one key: cost of one more, memory, stalls, a restart
     python tools/benchmark.py --documents     JSON beside hashes; search on 100,000 vectors: queries, turns, a restart
     python tools/benchmark.py --size          one node at two sizes, beside Kvrocks: memory, writes, reads, starts
@@ -209,7 +209,6 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--documents", nargs="*", choices=documents.ROWS, help="all rows, or these")
     parser.add_argument("--shards", nargs="*", type=int, choices=shards.SHARDS, help="all numbers of shards, or these")
     parser.add_argument("--more-nodes", action="store_true")
-    parser.add_argument("--plot", type=Path, help="of --more-nodes: also write an SVG to this file")
     parser.add_argument("--test", action="append", choices=PLAIN + TYPES, help="measure only these")
     for name, measurement in MEASUREMENTS.items():
         parser.add_argument(f"--{name}", action="append_const", dest="chosen", const=measurement)
@@ -220,8 +219,6 @@ def _arguments() -> argparse.Namespace:
     arguments = parser.parse_args()
     if arguments.rounds < 1 or arguments.scale <= 0:
         parser.error("--rounds and --scale must be above 0")
-    if arguments.plot and not arguments.more_nodes:
-        parser.error("--plot needs --more-nodes")
     if arguments.more_nodes and arguments.nodes and (len(set(arguments.nodes)) < 2 or min(arguments.nodes) < 1):
         parser.error("--more-nodes compares at least two different --nodes, each above 0")
     return arguments
@@ -247,8 +244,8 @@ def main() -> None:
         sys.exit(0 if shards.run(arguments) else 1)
     if arguments.more_nodes:
         sizes = sorted(set(arguments.nodes or more_nodes.SIZES))
-        costs = more_nodes.measure(sizes, rounds=arguments.rounds, scale=arguments.scale)
-        sys.exit(0 if more_nodes.report(costs, arguments.plot) else 1)
+        costs = more_nodes.measure(sizes, scale=arguments.scale)
+        sys.exit(0 if more_nodes.report(costs) else 1)
     if arguments.chosen:
         for measurement in arguments.chosen:
             measurement()

@@ -188,6 +188,8 @@ class Coordinator:
 
         Answers that come at once may open more batches. Call this until it returns False.
         """
+        if not (self.reads.opened or self.writes.opened):
+            return False
         reads, writes = self.reads.take(), self.writes.take()
         for read in reads:
             self.reads.send(read)

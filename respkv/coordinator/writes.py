@@ -81,7 +81,7 @@ class Writes:
         self._request_stats = request_stats
         self._deadlines = deadlines
         self._restamping = Restamping(turn=turn, clock=clock, deadlines=deadlines)
-        self._opened: list[WriteBatch] = []
+        self.opened: list[WriteBatch] = []
         self._in_flight: dict[int, WriteBatch] = {}
         self.routes: list[Route] = []
         self.disabled = ""
@@ -153,7 +153,7 @@ class Writes:
 
     def is_sending(self, database: int) -> bool:
         """Return whether a replica or another region has yet to acknowledge a write of a key of a database."""
-        sent = [items for items, _ in self._sent()] + [batch.items for batch in self._opened]
+        sent = [items for items, _ in self._sent()] + [batch.items for batch in self.opened]
         sent += [each.items for writes in self.relay.in_flight.values() for each in writes.values()]
         return any(database_of(key) == database for items in sent for key in items[::2])
 
@@ -299,7 +299,7 @@ class Writes:
                 # A region that still gets its first copy has no quorum.
                 batch.open = route.quorum.n > 0
                 if not route.is_linearizable:
-                    self._opened.append(batch)
+                    self.opened.append(batch)
             batch.items.append(pairs[2 * index])
             batch.items.append(pairs[2 * index + 1])
         for route, batch in batches.items():
@@ -362,7 +362,7 @@ class Writes:
             route.writing = batch
         else:
             route.write_batches[quorum] = batch
-        self._opened.append(batch)
+        self.opened.append(batch)
         return batch
 
     @staticmethod
@@ -381,7 +381,7 @@ class Writes:
     # --- Sending.
 
     def take(self) -> list[WriteBatch]:
-        opened, self._opened = self._opened, []
+        opened, self.opened = self.opened, []
         for batch in opened:
             batch.route.writing = None
             if batch.route.write_batches:
@@ -477,7 +477,7 @@ class Writes:
 
     def _send_again(self, sent: WriteBatch | FallbackWrite, batch: WriteBatch, newer: dict[int, int]) -> set[int]:
         """Send records that lost to an earlier write again. Returns the indices that need no further care."""
-        others = [*self._sent(), *((other.items, other) for other in self._opened)]
+        others = [*self._sent(), *((other.items, other) for other in self.opened)]
         finished, pairs = self._restamping.judge(sent, batch, newer, others)
         if pairs:
             again = WriteBatch(batch.route, batch.tally.quorum)
@@ -504,7 +504,7 @@ class Writes:
         """
         if again.route.local_write:
             self._store.merge_pairs(again.items)
-        self._opened.append(again)
+        self.opened.append(again)
 
     def _acknowledge(self, batch: WriteBatch, node: NodeId) -> None:
         waiting = batch.waiting

@@ -164,8 +164,9 @@ class LoadQueue:
         if self._store.residency.unread:
             counts = self._store.key_counts
             self._unread_row_bytes = sum(counts.live_bytes) // max(sum(counts.live), 1)
-        self._begin_loads()
-        if not self._is_waking and self._can_run_first():
+        if self._held:
+            self._begin_loads()
+        if self._queue and not self._is_waking and self._can_run_first():
             self._is_waking = True
             self.peek([], self._wake)
 

@@ -321,6 +321,10 @@ class Residency:
         """Note that a load has found no row of a key."""
         self._newly_absent.append((partition, key))
 
+    def has_absent(self) -> bool:
+        """Return whether the negative cache has any key."""
+        return bool(self._newly_absent or self._absent)
+
     def queue_absent(self) -> int:
         """Queue the keys from `note_absent` that still do not exist, and return their number.
 

@@ -36,7 +36,7 @@ COPIED_BYTES_PER_READ: Final = 16 << 10
 READ_S_PER_TURN: Final = 0.01
 STEPS_S_PER_TURN: Final = 0.01
 """The time that all steps of background work share in one turn."""
-REMOVED_PER_TURN: Final = 200
+REMOVED_PER_TURN: Final = 128
 """How many elements such steps remove once sections have left memory. That the leader has their sections in memory says
 nothing about the other replicas, which take up to 0.15 ms for each element, and apply a step in one turn."""
 SEARCH_S_PER_TURN: Final = 3.0

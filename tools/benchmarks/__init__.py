@@ -10,7 +10,7 @@
 `documents` measures JSON documents beside hashes, and `search` an index.
 `recall` is a program of its own, which compares approximate with exact vector search.
 `cache` measures the hit rate of a cache, and whether its memory and its disk level off.
-`more_nodes` prints and plots what `turn_costs` measures on large simulated clusters.
+`more_nodes` prints what `turn_costs` counts on large simulated clusters.
 `size/` measures nodes with much more data than memory, and how that data moves.
 `regions/` measures regions behind a slow link.
 """

@@ -1,22 +1,24 @@
-"""Play the same load for each node on simulated clusters of several sizes, and add up the CPU time of the nodes' turns.
+"""Play the same load for each node on simulated clusters of several sizes, and count what the nodes' turns do.
 
 Requests arrive at random times, on average `RATE` a second for each node, without pipelines. A cluster client sends a
 request to the leader of its key, and a plain client to any node. The nodes have the default settings (N=3, R=W=2).
 
-Only `Node.turn` is timed, including its periodic work. Sockets, the disk's threads and Python's garbage collector are
-left out. The sizes alternate in one process, after a round that warms them up.
+It counts the calls of functions in `Node.turn`, including built-in ones and periodic work, and the frames that the
+nodes send to each other. The nodes are not compiled, because a profiler does not see compiled calls. Unlike times, these
+counts do not depend on the machine, or on how many nodes share its caches.
 """
 
 from __future__ import annotations
 
+import cProfile
 import gc
 import itertools
 import json
 import random
 import sys
-import time
+from collections import Counter
 from collections.abc import Sequence
-from typing import Any, cast
+from typing import Any, TypedDict, cast
 
 from respkv.config.settings import Settings
 from respkv.node import turns
@@ -28,9 +30,13 @@ from respkv.simulation.scenario import Scenario
 from respkv.simulation.world import World
 
 RATE = 4000
-REQUESTS = 2500
-"""The requests of one load in a round, on all nodes together. They use as many keys."""
-IDLE_S = 1.0
+REQUESTS_PER_NODE, REQUESTS_MIN = 60, 1500
+"""The requests of one load. They use as many keys."""
+SETTLING_S = 1.3
+"""The work of a start is over by then."""
+BETWEEN_LOADS_S = 0.25
+"""The nodes update their hash trees meanwhile, so that a load is not charged for the writes of the one before."""
+MOST_CALLED = 30
 DELAY_S = 0.0002
 """One way between nodes. It is constant, so all links open at once. A late link makes a founder ask all nodes again."""
 CONNECTIONS = 16
@@ -38,24 +44,50 @@ CONNECTIONS = 16
 PATIENCE_S = 60.0
 COMMANDS = {"SET": (b"s:%d", b"v" * 64), "GET": (b"s:%d",), "INCR": (b"c:%d",)}
 CLIENTS = ("cluster", "plain")
-Costs = dict[str, dict[int, list[float]]]
-"""For each load and size, a figure from each round: microseconds for a request, or percent of a core when idle."""
 
 
-class TimedNode:
-    """Stands between a simulated process and its node, and times the turns."""
+class Counts(TypedDict):
+    """What all nodes do for one request."""
+
+    calls: float
+    frames: float
+    most_called: list[tuple[str, float]]
+
+
+Costs = dict[str, dict[int, Counts]]
+"""By load and size."""
+
+
+class Meter:
+    """Counts the work of the turns of one load."""
+
+    def __init__(self) -> None:
+        self.profile = cProfile.Profile()
+        self.frames_count = 0
+
+    def counts(self, requests: int) -> Counts:
+        calls = Counter[str]()
+        for entry in self.profile.getstats():
+            calls[entry.code if isinstance(entry.code, str) else entry.code.co_qualname] += entry.callcount
+        most_called = [(name, count / requests) for name, count in calls.most_common(MOST_CALLED)]
+        return Counts(calls=calls.total() / requests, frames=self.frames_count / requests, most_called=most_called)
+
+
+class MeteredNode:
+    """Stands between a simulated process and its node."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self.cpu_s = 0.0
+        self.meter: Meter | None = None
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._node, name)
 
     def turn(self, now: float, wall_ms: int, arrivals: list[turns.Arrival]) -> turns.Departures:
-        start = time.thread_time()
-        departures = self._node.turn(now, wall_ms, arrivals)
-        self.cpu_s += time.thread_time() - start
+        if self.meter is None:
+            return self._node.turn(now, wall_ms, arrivals)
+        departures = self.meter.profile.runcall(self._node.turn, now, wall_ms, arrivals)
+        self.meter.frames_count += len(departures.frames)
         return departures
 
 
@@ -108,7 +140,8 @@ class Cluster:
             process.start()
         if obstacle := world.wait(lambda: world.unrest() if world.is_bootstrapped() else "not founded", PATIENCE_S):
             raise RuntimeError(f"{size} nodes did not come to rest: {obstacle}")
-        self._nodes = [TimedNode(node) for _, node in world.nodes()]
+        world.schedule.run_until(world.schedule.now + SETTLING_S)
+        self._nodes = [MeteredNode(node) for _, node in world.nodes()]
         for process, node in zip(world.processes, self._nodes, strict=True):
             process.node = cast("Node", node)
         self._replies: list[bytes] = []
@@ -116,53 +149,47 @@ class Cluster:
         self._layout = Layout(scenario.ring_size)
         self._leaders = [self._pools[world.primaries_of(partition)[0].index] for partition in range(scenario.ring_size)]
 
-    def _cpu_s(self) -> float:
-        return sum(node.cpu_s for node in self._nodes)
-
-    def idle_percent(self) -> float:
-        """Return the share of a core that a node takes without requests, once the work of earlier ones is done."""
-        schedule = self._world.schedule
-        schedule.run_until(schedule.now + IDLE_S)
-        before = self._cpu_s()
-        schedule.run_until(schedule.now + IDLE_S)
-        return 100 * (self._cpu_s() - before) / IDLE_S / len(self._nodes)
-
-    def request_us(self, command: str, client: str) -> float:
-        """Return the CPU time of all nodes for one request."""
+    def play(self, command: str, client: str, meter: Meter | None) -> None:
+        for node in self._nodes:
+            node.meter = None
+        self._world.schedule.run_until(self._world.schedule.now + BETWEEN_LOADS_S)
+        for node in self._nodes:
+            node.meter = meter
         world, rng = self._world, self._rng
         pattern, *values = COMMANDS[command]
         due = world.schedule.now
-        for number in range(self._requests):
+        # The slots of consecutive numbers are correlated, so they would reach a leader in bursts.
+        for number in rng.sample(range(self._requests), self._requests):
             key = pattern % number
             due += rng.expovariate(RATE * len(self._nodes))
             pool = self._leaders[self._layout.partition(key)] if client == "cluster" else rng.choice(self._pools)
             world.schedule.at(due, pool.send, bulks([command.encode(), key, *values]))
         self._replies.clear()
-        before = self._cpu_s()
         missing = world.wait(lambda: "no reply" * (len(self._replies) < self._requests), PATIENCE_S, step_s=0.0005)
         wrong = [reply for reply in self._replies if reply.startswith((b"-", b"$-1"))]
         if problems := [*filter(None, [missing]), *wrong, *world.trace.problems]:
             raise RuntimeError(f"{command} on {len(self._nodes)} nodes: {problems[0]!r}")
-        return 1e6 * (self._cpu_s() - before) / self._requests
 
 
-def measure(sizes: Sequence[int], *, rounds: int, scale: float) -> Costs:
-    """Measure all loads on clusters of these sizes."""
-    clusters = {size: Cluster(size, requests=max(1, round(REQUESTS * scale))) for size in sizes}
+def measure(sizes: Sequence[int], *, scale: float) -> Costs:
+    """Count all loads on clusters of these sizes."""
     costs: Costs = {}
-    for _ in range(1 + rounds):
-        for client, command, size in itertools.product(CLIENTS, COMMANDS, sizes):
-            cost_us = clusters[size].request_us(command, client)
-            costs.setdefault(f"{command}, {client}", {}).setdefault(size, []).append(cost_us)
-        for size, cluster in clusters.items():
-            costs.setdefault("idle", {}).setdefault(size, []).append(cluster.idle_percent())
-        gc.collect()
-    return {load: {size: found[1:] for size, found in by_size.items()} for load, by_size in costs.items()}
+    for size in sizes:
+        requests = max(1, round(scale * max(REQUESTS_MIN, REQUESTS_PER_NODE * size)))
+        cluster = Cluster(size, requests=requests)
+        # The keys exist, and the nodes have measured their round trips, as in a cluster that has run for a while.
+        for command in ("SET", "INCR"):
+            cluster.play(command, "cluster", None)
+        for client, command in itertools.product(CLIENTS, COMMANDS):
+            meter = Meter()
+            cluster.play(command, client, meter)
+            costs.setdefault(f"{command}, {client}", {})[size] = meter.counts(requests)
+    return costs
 
 
 def main() -> None:
     """Read the arguments of `measure` as JSON, and print its result as JSON."""
-    # A collection would walk through the objects of all nodes, and be charged to one of them.
+    # Collections would take most of the time, and the finalizers that they call would be counted.
     gc.disable()
     vars(sys.modules[Process.__module__])["FeedCopy"] = NoFeedCopy
     print(json.dumps(measure(**json.loads(sys.argv[1]))))

@@ -188,12 +188,12 @@ class Persistence:
         self._sync(out)
         self._freeze(out)
         self._unload()
-        self._load_queue.end_turn(turn.now, is_crowded=self._is_crowded())
+        self._load_queue.end_turn(turn.now, is_crowded=self._settings.maxmemory > 0 and self._is_crowded())
 
     def _is_crowded(self) -> bool:
         """Return whether so many records could not be unloaded yet that further loads have to slow down."""
         store, maxmemory = self._store, self._settings.maxmemory
-        if not maxmemory or store.residency.resident:
+        if store.residency.resident:
             return False
         used_bytes, limit = store.used_bytes, max(self.limit.bytes_max(), store.elements.pinned_bytes())
         self._least_bytes = min(self._least_bytes, used_bytes) if self._load_queue.keys_waiting else used_bytes
@@ -216,10 +216,9 @@ class Persistence:
     def _freeze(self, out: Departures) -> None:
         store = self._store
         if store.frozen is None and (
-            self._is_log_full()
-            or self._is_full_of_sections()
-            or self._is_full_of_changes()
-            or self._has_rows_to_delete()
+            (self._log_bytes > 0 and self._is_log_full())
+            or (self._settings.maxmemory > 0 and (self._is_full_of_sections() or self._is_full_of_changes()))
+            or (self._turn.now >= self._delete_at and self._has_rows_to_delete())
         ):
             self._log_bytes = 0
             out.freeze = store.freeze(self._hints.changes())
@@ -236,8 +235,6 @@ class Persistence:
         return is_nearly_full and store.elements.unstored_bytes > limit // UNSTORED_SHARE
 
     def _has_rows_to_delete(self) -> bool:
-        if self._turn.now < self._delete_at:
-            return False
         self._delete_at = self._turn.now + DELETE_INTERVAL_S
         return collection_freeze.has_rows_to_delete(self._store.elements)
 
@@ -268,11 +265,7 @@ class Persistence:
         self._count_at = self._turn.now + COUNT_INTERVAL_S
         store, settings = self._store, self._settings
         limit = max(self.limit.bytes_max(), store.elements.pinned_bytes()) + memtable_bytes(settings)
-        return (
-            settings.maxmemory > 0
-            and store.used_bytes > limit
-            and store.dirty.count() + store.elements.unstored_bytes > 0
-        )
+        return store.used_bytes > limit and store.dirty.count() + store.elements.unstored_bytes > 0
 
     def _unload(self) -> None:
         store, memory_bytes_max = self._store, self._settings.maxmemory
@@ -282,7 +275,8 @@ class Persistence:
         store.elements.limit_large(memory_bytes_max)
         store.cached_rows.end_turn()
         store.size_steps()
-        store_unloading.drop_absent(store, keep=self._load_queue.keys)
+        if store.residency.has_absent():
+            store_unloading.drop_absent(store, keep=self._load_queue.keys)
         if memory_bytes_max:
             self._unloading.unload()
         self._limit_sections()
