@@ -48,6 +48,7 @@ RING_SIZE = 1024
 ZONES = 3
 TURN_MAX_S = 0.1
 LINES_SHOWN = 4
+PROGRESS_S = 15.0
 REST_S = 60.0
 OUTAGE_S = 3.0
 DOWN_S = 0.3
@@ -69,6 +70,7 @@ class TimedWorld(World):
         self.longest: list[tuple[float, str]] = []
         """A heap of the CPU time and a description of each turn."""
         self._began_s = time.thread_time()
+        self._show_at = time.monotonic() + PROGRESS_S
         self._seen: dict[int, tuple[int, int]] = {}
         """The epoch of the ring and the identity of the route table after the last turn of each node."""
         for process in self.processes:
@@ -77,6 +79,9 @@ class TimedWorld(World):
     def wait(self, find_obstacle: Callable[[], str], seconds: float, *, step_s: float = STEP_S) -> str:
         def find_untimed() -> str:
             obstacle = find_obstacle()
+            if obstacle and time.monotonic() >= self._show_at:
+                self._show_at = time.monotonic() + PROGRESS_S
+                print(f"  ... at {self.schedule.now:.1f} virtual s: {obstacle}", file=sys.stderr, flush=True)
             # A collection takes as long as the objects of all nodes need, so it must not run in the turn of one.
             gc.collect(0)
             self._begin()
@@ -191,7 +196,11 @@ class LargeRun:
         self._wait(lambda: "they are down", seconds)
         for process in self._victims:
             process.start()
-        return self._wait(self._why_not_back, REST_S)
+        obstacle = self._wait(self._why_not_back, REST_S)
+        again = [
+            f"n{process.index}" for process in self._victims if process.node and process.node.membership.fitness.term
+        ]
+        return obstacle or (f"the new processes of {', '.join(again)} were declared unfit" if again else "")
 
     def _restart(self) -> str:
         for process in self._victims:
