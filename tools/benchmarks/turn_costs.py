@@ -4,8 +4,8 @@ Requests arrive at random times, on average `RATE` a second for each node, witho
 request to the leader of its key, and a plain client to any node. The nodes have the default settings (N=3, R=W=2).
 
 It counts the calls of functions in `Node.turn`, including built-in ones and periodic work, and the frames that the
-nodes send to each other. The nodes are not compiled, because a profiler does not see compiled calls. Unlike times, these
-counts do not depend on the machine, or on how many nodes share its caches.
+nodes send to each other. The nodes are not compiled, because a profiler does not see compiled calls. Unlike times,
+these counts do not depend on the machine, or on how many nodes share its caches.
 """
 
 from __future__ import annotations
