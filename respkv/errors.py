@@ -222,7 +222,7 @@ class TransactionAbortedError(ClientError):
 
 ONE_REDIS: Final = (
     ". If the program was written for one Redis, end its URL with /1 (redis://HOST:PORT/1). If it cannot choose a "
-    "database, send CONFIG SET cluster-enabled no while database 0 is empty"
+    "database, send CONFIG SET cluster-enabled no while database 0 is empty (that cannot be undone)."
 )
 """The remedies behind an error that a script gets because database 0 is distributed."""
 

@@ -227,6 +227,11 @@ def directives_of(arguments: Sequence[str]) -> dict[str, list[str]]:
     found: dict[str, list[str]] = {}
     for line in option_lines(list(arguments)):
         directive = lookup(line.name)
+        if line.name == "user" or (line.name == "rename-command" and line.name in found):
+            what = "a user" if line.name == "user" else "a second rename-command"
+            raise ConfigurationError(
+                f"`respkv up` takes no option for {what}; add that line to each DIR/n*/respkv.conf."
+            )
         if directive is None:
             raise ConfigurationError(f"--{line.name} is no directive; conf/respkv.conf explains all there are.")
         if directive.name in OWNED:

@@ -11,6 +11,7 @@ from respkv.client.connection import Address, connect
 from respkv.client.replies import pairs_of, service_of
 
 PROBE_TIMEOUT_S = 1.0
+WRONG_PASSWORD = "refuses the password of its respkv.conf"
 
 
 class View(NamedTuple):
@@ -40,7 +41,7 @@ def problem_among(addresses: Sequence[Address]) -> tuple[Address, str] | None:
         try:
             views[address] = view_of(address)
         except redis.AuthenticationError as error:
-            return address, f"refuses the password of its respkv.conf ({error})"
+            return address, f"{WRONG_PASSWORD} ({error}). Give `respkv up` the present one with --requirepass"
         except (redis.ConnectionError, redis.TimeoutError, OSError):
             return address, "does not answer yet"
         except redis.ResponseError as error:

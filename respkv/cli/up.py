@@ -27,8 +27,8 @@ from respkv.cli.local_cluster import (
     open_cluster,
 )
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, own_command, say
-from respkv.cli.readiness import problem_among
-from respkv.cli.up_options import apply_options, in_force, refuse_unchangeable
+from respkv.cli.readiness import WRONG_PASSWORD, problem_among
+from respkv.cli.up_options import CONSISTENCIES, apply_options, in_force, refuse_unchangeable
 from respkv.client.connection import LOOPBACK, connect
 from respkv.client.units import show_nodes
 from respkv.config.database_directives import CLUSTER_ENABLED, LINEARIZABLE, Databases
@@ -238,6 +238,11 @@ class Supervisor:
         if found := problem_among(list(by_address)):
             if now >= self._patience_until:
                 node, problem = by_address[found[0]], found[1]
+                if problem.startswith(WRONG_PASSWORD) and "requirepass" in self._cluster.directives:
+                    raise RefusedError(
+                        "--requirepass has no effect, because the password was changed with ACL SETUSER or in an "
+                        "aclfile. Give it the present password of the user `default`"
+                    )
                 say(f"Waiting for {node.name} (port {node.port}): it {problem}. Its log: {node.log_path}")
                 self._patience_until = now + PATIENCE_S
         else:
@@ -253,7 +258,7 @@ class Supervisor:
         try:
             apply_options(self._cluster, node)
             with connect(self._cluster.address_of(node)) as client:
-                return in_force(client, CLUSTER_ENABLED, "db*-consistency")
+                return in_force(client, node, [CLUSTER_ENABLED, "databases", *CONSISTENCIES])
         except (redis.RedisError, OSError) as error:
             raise RefusedError(f"cannot check the options with {node.name}: {error}") from None
 
@@ -273,11 +278,17 @@ class Supervisor:
             lines.append(f"  {node.name:<8}  {node.region:<{width}}{node.port:<5}  {pid:<7}  {server_line(node)}")
         port = min(node.port for node in self._running)
         password = " -a PASSWORD" if self._cluster.address_of(self._cluster.nodes[0]).password else ""
+        # A key in database 0 would stand in the way of `--cluster-enabled no`.
+        select = (
+            " -n 1"
+            if int(settings["databases"]) > 1 and not (regions and settings["db1-consistency"] == LINEARIZABLE)
+            else ""
+        )
         lines += [
             "",
             *urls_for_programs(f"redis://{':PASSWORD@' * bool(password)}{LOOPBACK}:{port}", settings),
             "",
-            f"  redis-cli -p {port}{password} -n 1 SET greeting hello",
+            f"  redis-cli -p {port}{password}{select} SET greeting hello",
             f"  {own_command()} status -p {port}{password}",
         ]
         if extras.is_installed("console"):
@@ -291,7 +302,7 @@ class Supervisor:
                 "",
                 f"The regions are {self._cluster.round_trip_ms} ms apart, there and back. Each answers by itself.",
                 "",
-                f"  redis-cli -p {far.port}{password} -n 1 GET greeting",
+                f"  redis-cli -p {far.port}{password}{select} GET greeting",
                 f"  touch {cut}    # cuts {regions[-1]} off, until you remove that file",
             ]
         if self._cluster.new_nodes:
@@ -331,17 +342,22 @@ def urls_for_clients(cluster: LocalCluster, running: list[NodeFolder], *, is_dis
 
 def urls_for_programs(url: str, settings: dict[str, str]) -> list[str]:
     """Return the lines that say which database suits which program. `settings` is what CONFIG GET says about them."""
-    is_distributed = settings.get(CLUSTER_ENABLED) != "no"
+    is_distributed, count = settings[CLUSTER_ENABLED] != "no", int(settings["databases"])
+    linearizable = [each.database for each in Databases.consistency.each if settings[each.name] == LINEARIZABLE]
+    for_queues = [database for database in linearizable if database or not is_distributed]
     of_zero = "data that outgrows a node; scripts and transactions need a {hash tag} there"
-    uses = {1: "programs that were written for one Redis", 0: of_zero if is_distributed else "the same"}
-    for each in Databases.consistency.each:
-        if settings.get(each.name) == LINEARIZABLE and (each.database or not is_distributed):
-            uses[each.database] = "job queues and locks, and other programs for one Redis: it is linearizable"
-    lines = [f"  {url}/{database:<2}  for {use}" for database, use in uses.items()]
+    uses = {1: "programs that were written for one Redis"}
+    uses[0] = of_zero if is_distributed else "programs that cannot choose a database"
+    uses |= dict.fromkeys(for_queues, "job queues and locks, and other programs for one Redis")
+    lines = [
+        f"  {url}/{database:<2}  for {use}{' (linearizable)' * (database in linearizable)}"
+        for database, use in uses.items()
+        if database < count
+    ]
     advice = []
-    if is_distributed:
+    if is_distributed and 0 not in linearizable:
         advice.append("For a program that cannot choose a database, add --cluster-enabled no before it writes a key.")
-    if not any("linearizable" in use for use in uses.values()):
+    if not for_queues and count > 2:
         advice.append(f"A job queue needs a linearizable database: add --db2-consistency {LINEARIZABLE}, and use /2.")
     return [*lines, "", *advice] if advice else lines
 

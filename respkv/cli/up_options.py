@@ -15,7 +15,7 @@ from respkv.cli.local_cluster import LocalCluster, NodeFolder, check_conf, ident
 from respkv.client.connection import connect
 from respkv.config.conf_file import settings_in, with_directives
 from respkv.config.conf_lines import FACTOR
-from respkv.config.database_directives import CLUSTER_ENABLED, OF_DATABASES, SHARDS
+from respkv.config.database_directives import AVAILABLE, CLUSTER_ENABLED, LINEARIZABLE, OF_DATABASES, SHARDS, Databases
 from respkv.config.directives import ACCEPTED
 from respkv.errors import RefusedError
 from respkv.placement.ring import DEFAULT_REGION
@@ -27,6 +27,7 @@ EDITS_S: Final = 2.0
 RETRIES_S: Final = 20.0
 """How long a change is repeated that the cluster has postponed, for example while its nodes count their keys."""
 POLL_S: Final = 0.05
+CONSISTENCIES: Final = [each.name for each in Databases.consistency.each]
 _OF_RING: Final = frozenset({CLUSTER_ENABLED, SHARDS, FACTOR, *OF_DATABASES})
 
 
@@ -61,28 +62,39 @@ def apply_options(cluster: LocalCluster, node: NodeFolder) -> None:
     wanted = {name: settings.show(name) for name in names}
     with connect(cluster.address_of(node), timeout_s=RETRIES_S) as client:
         deadline = time.monotonic() + EDITS_S
-        while (unmet := _unmet(client, wanted)).keys() - _OF_RING and time.monotonic() < deadline:
+        while (unmet := _unmet(client, node, wanted)).keys() - _OF_RING and time.monotonic() < deadline:
             time.sleep(POLL_S)
         # `cluster-enabled` cannot change together with other directives.
         for group in (unmet.keys() & {CLUSTER_ENABLED}, unmet.keys() - {CLUSTER_ENABLED}):
             if group and (reason := _set(client, {name: wanted[name] for name in sorted(group)})):
-                _write_back(cluster, _unmet(client, wanted))
-                options = " ".join(f"--{name} {wanted[name]}" for name in sorted(group))
-                raise RefusedError(f"the cluster in {cluster.folder} refuses {options}: {reason}")
+                _write_back(cluster, left := _unmet(client, node, wanted))
+                options = " ".join(f"--{name} {wanted[name]}" for name in sorted(left))
+                raise RefusedError(
+                    f"the cluster in {cluster.folder} refuses {options}, and was stopped. To follow any advice, start "
+                    f"it without that first. {reason}"
+                )
 
 
-def in_force(client: Any, *patterns: str) -> dict[str, str]:
-    """Return the reply to CONFIG GET, or nothing if the options have renamed or forbidden that command."""
+def in_force(client: Any, node: NodeFolder, names: list[str]) -> dict[str, str]:
+    """Return the values of some directives. If CONFIG is renamed or forbidden, the node's files have to tell them."""
     try:
-        words = [word.decode() for word in client.execute_command("CONFIG", "GET", *patterns)]
+        words = [word.decode() for word in client.execute_command("CONFIG", "GET", *names)]
     except redis.ResponseError:
-        return {}
+        settings, saved = settings_in(str(node.conf_path), read=read_files), identity_of(node)
+        found = {name: settings.show(name) for name in names}
+        if saved is None:
+            return found
+        ring = saved[1]
+        of_ring = {CLUSTER_ENABLED: "yes" if ring.is_distributed else "no", SHARDS: str(ring.db0_shards)}
+        for database, name in enumerate(CONSISTENCIES):
+            of_ring[name] = LINEARIZABLE if database in ring.linearizable else AVAILABLE
+        return {name: of_ring.get(name, text) for name, text in found.items()}
     return dict(zip(words[::2], words[1::2], strict=True))
 
 
-def _unmet(client: Any, wanted: dict[str, str]) -> dict[str, str]:
+def _unmet(client: Any, node: NodeFolder, wanted: dict[str, str]) -> dict[str, str]:
     """Return the values in force that differ from the wanted ones."""
-    return {name: text for name, text in in_force(client, *wanted).items() if text != wanted[name]}
+    return {name: text for name, text in in_force(client, node, list(wanted)).items() if text != wanted[name]}
 
 
 def _set(client: Any, values: dict[str, str]) -> str:

@@ -161,6 +161,8 @@ def test_each_option_changes_an_existing_cluster_or_is_refused(tmp_path: Path) -
         assert "add --" not in up.read_until("Ctrl-C stops all nodes.")
         assert ask(first + 2, "EVAL", "return redis.call('EXISTS', KEYS[1], KEYS[2])", "2", "a", "b") == 0
         assert up.stop() == 0
+    refused = respkv("up", "--dir", str(folder), "--rename-command", "CONFIG", "", "--db4-consistency", "linearizable")
+    assert (refused.returncode, "refuses --db4-consistency linearizable" in refused.stderr) == (1, True)
     for name, value in (("cluster-enabled", "yes"), ("ring-size", "128")):
         refused = respkv("up", "--dir", str(folder), f"--{name}", value)
         assert (refused.returncode, f"cannot change; leave out --{name}" in refused.stderr) == (1, True)
@@ -178,6 +180,8 @@ def test_wrong_arguments_are_refused_before_anything_is_written(
 
     for name, value in (("--nonsense", "1"), ("--write-quorum", "9"), ("--maxmemory", "much")):
         assert name.removeprefix("--") in refusal(tmp_path / "data", name, value, first_port=free_run(3))
+    twice = ("--rename-command", "KEYS", "", "--rename-command", "FLUSHALL", "")
+    assert "no option for a second rename-command" in refusal(tmp_path / "data", *twice, first_port=free_run(3))
     assert "port" in refusal(tmp_path / "data", first_port=60000)
     nowhere = Path("/proc/nowhere")
     assert refusal(nowhere) == f"respkv: cannot work in {nowhere}: {nowhere}: No such file or directory\n"

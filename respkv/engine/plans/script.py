@@ -183,7 +183,7 @@ def _allow(words: list[bytes]) -> _Allowed:
     if command.lists_keys:
         refusal = (
             f"{command.name} is not allowed from script, because it asks all nodes. "
-            "Use SCAN first, and pass on its keys, or use a database from 1 on"
+            "Use SCAN first, outside the script, and pass on its keys, or use a database from 1 on"
         )
     elif command.further_keys is not None and command.where_of(words) is Where.COPIES:
         refusal = (
