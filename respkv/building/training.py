@@ -75,7 +75,7 @@ LOADS = (
     f"FT.SEARCH i '*=>[KNN 3 @v $v]' PARAMS 2 v {_VECTOR} NOCONTENT DIALECT 2",
     "FT.AGGREGATE i * GROUPBY 1 @g REDUCE AVG 1 @n",
     "SELECT 1; SET s# value EX 100; GET s#; HSET h# a 1; HGETALL h#; MULTI; INCR a#; INCR b#; EXEC",
-    "SELECT 1; " + "; ".join(f"SET m{number} value; GET m{number + 1}" for number in range(7)),
+    "SELECT 1; " + "; ".join(f"SET m{at} value; GET m{at + 1}; SET n{at} value EX 9; GET n" for at in range(3)),
     "SELECT 2; SET a 1; FLUSHDB",
 )
 """The commands of one round of each load. `|` separates clients, and `#` stands for the number of the round."""

@@ -44,6 +44,18 @@ def test_a_long_mix_takes_few_round_trips_and_is_counted_like_its_commands(datab
     assert lab.scene.differences() == []
 
 
+def test_expiries_and_long_values_stay_in_a_mix_and_wait_counts_the_last_write():
+    lab, value = Lab(), "x" * 20_000
+    lab.ask(lab.far, f"SET long {value}")
+    _, one_s = timed(lab, lab.near, ["GET other"])
+    lines = ["SET a 1 EX 100", "GET long", "SETEX b 200 2", "GET b", "SET c 3 EX 0", "GET c"] * 20
+    replies, took_s = timed(lab, lab.near, [*lines, "SET d 4", "WAIT 2 1000", "TTL a", "TTL b"])
+    assert [each if isinstance(each, bytes | None) else str(each) for each in replies[:-4]] == [
+        *(b"OK", value.encode(), b"OK", b"2", "ERR invalid expire time in 'set' command", None)
+    ] * 20
+    assert (replies[-4:], took_s < 30 * one_s) == ([b"OK", 2, 100, 200], True)
+
+
 def test_errors_events_and_permissions_are_those_of_single_commands():
     lab = Lab(**{"notify-keyspace-events": "E$"})
     listener, messages = lab.begin(lab.far, "SUBSCRIBE __keyevent@1__:set"), []
@@ -60,7 +72,7 @@ def test_errors_events_and_permissions_are_those_of_single_commands():
 
 @pytest.mark.parametrize("obstacle", ["long value", "earlier release"])
 def test_what_a_leader_leaves_undone_runs_in_its_place(obstacle, monkeypatch):
-    lab, value = Lab(0), "x" * (20_000 if obstacle == "long value" else 1)
+    lab, value = Lab(0), "x" * (1_200_000 if obstacle == "long value" else 1)
     lab.ask(lab.far, f"SET {{t}}value {value}")
     if obstacle == "earlier release":
         monkeypatch.setattr(mixes, "INTERNAL", dict(INTERNAL))
@@ -86,10 +98,10 @@ def test_after_a_silent_leader_only_writes_and_the_reads_before_them_fail():
     lab = Lab()
     lab.ask(lab.near, "SET read 1")
     lab.scene.process(lab.leader).stop(20.0)
-    reader = lab.begin(lab.near, *["GET read", "SET written 1"] * 3, "GET changed", "SET changed 1", "PING")
+    reader = lab.begin(lab.near, *["GET read", "SET written 1"] * 3, "GET changed", "SET changed 1", "GET read", "PING")
     lab.scene.wait_until(lambda: not reader.waiting)
     shown = [each if isinstance(each, bytes) else str(each).split()[0] for each in reader.replies[1:]]
-    assert shown == [b"1", "TIMEOUT"] * 3 + ["TIMEOUT", "TIMEOUT", b"PONG"]
+    assert shown == [b"1", "TIMEOUT"] * 3 + ["TIMEOUT", "TIMEOUT", b"1", b"PONG"]
 
 
 def test_selecting_the_same_database_waits_for_nothing():

@@ -79,8 +79,6 @@ class CommandStats:
 
     def ended_together(self, command: Command, lines: list[list[bytes]], *, client: Client, microseconds: int) -> None:
         """Record calls of a command that have taken the same time, and add them to the total."""
-        if not lines:
-            return
         context = self._context
         context.statistics.commands_total += len(lines)
         command.statistics.calls += len(lines)
