@@ -450,8 +450,10 @@ def test_payloads_are_those_of_redis() -> None:
     peer.do('JSON.SET k $ {"a":[1]}', "JSON.ARRAPPEND k $.a 2")
     body = b'\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x0b{"a":[1,2]}\x00'
     assert peer("DUMP", "k") == bulk(sealed(body))
-    for damaged in (body.replace(b"]}", b"]]"), body.replace(b"\x03\x05", b"\x04\x05"), body[:-1]):
+    for damaged in (body.replace(b"]}", b"]]"), body.replace(b"\x03\x05", b"\x05\x05"), body[:-1]):
         assert peer("RESTORE", "other", 0, sealed(damaged)) == MalformedDumpError().reply()
+    text_for_cbor = sealed(body.replace(b"\x03\x05", b"\x04\x05"))
+    assert peer("RESTORE", "other", 0, text_for_cbor).startswith(b"-ERR Bad data format: the JSON document has")
 
 
 @pytest.mark.slow

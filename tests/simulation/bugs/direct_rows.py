@@ -44,7 +44,7 @@ def hidden() -> list[Patch]:
 @bug("direct row in a spoilt partition")
 def spoilt() -> list[Patch]:
     """A copy is counted although its partition is being counted anew."""
-    return without("_is_spoilt")
+    return without("_is_being_counted")
 
 
 @bug("direct row under a scan")
