@@ -9,6 +9,7 @@ import pytest
 from respkv.client.replies import pairs_of, why_not_ready
 from respkv.node.restore import ROWS_BEFORE_SERVING
 from respkv.placement.layout import Layout
+from respkv.storage.disk.directory import SUMMARY_NAME
 from respkv.storage.disk.tables import Tables
 from respkv.storage.freeze import BATCH_ROWS
 from respkv.versions.records import string
@@ -59,8 +60,10 @@ def node(tmp_path):
         yield node
 
 
-@pytest.mark.parametrize("maxmemory", ["0", "5mb"])
-def test_a_node_serves_before_it_has_counted_its_keys_and_never_seems_empty(node, maxmemory):
+@pytest.mark.parametrize(("maxmemory", "has_summary"), [("0", False), ("5mb", False), ("0", True)])
+def test_a_node_serves_before_it_has_counted_its_keys_and_never_seems_empty(node, maxmemory, has_summary):
+    if not has_summary:
+        (node.folder / SUMMARY_NAME).unlink()
     assert start(node, "--maxmemory", maxmemory)
     with node.connect() as wire:
         assert wire.ask_all([("DEL", "k1", "k2"), ("SET", "k3", "new"), ("SET", "added", "v")]) == [2, b"OK", b"OK"]
@@ -74,6 +77,9 @@ def test_a_node_serves_before_it_has_counted_its_keys_and_never_seems_empty(node
     wait_counted(node)
     assert node.ask("DBSIZE") == KEYS_COUNT - 1
     assert node.ask("MGET", "k1", "k3", "k4") == [None, b"new", b"v4"]
+    if has_summary:
+        wait_until("all rows are read", lambda: node.info("respkv")["respkv_unread_percent"] == "0", within_s=120)
+        assert node.ask("DBSIZE") == KEYS_COUNT - 1
     assert node.info("respkv")["respkv_memory_complete"] == str(int(maxmemory == "0"))
 
 
