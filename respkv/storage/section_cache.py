@@ -36,14 +36,16 @@ COPIED_BYTES_PER_READ: Final = 16 << 10
 READ_S_PER_TURN: Final = 0.01
 STEPS_S_PER_TURN: Final = 0.01
 """The time that all steps of background work share in one turn."""
-REMOVED_PER_TURN: Final = 128
+REMOVED_PER_TURN: Final = 64
 """How many elements such steps remove once sections have left memory. That the leader has their sections in memory says
-nothing about the other replicas, which take up to 0.15 ms for each element, and apply a step in one turn."""
+nothing about the other replicas, which take up to 0.5 ms for each element, and apply a step in one turn."""
 SEARCH_S_PER_TURN: Final = 3.0
 """How long the searches of lists that do not fit in memory may stall the node in one turn. They share this time,
 because a transaction or a script can have any number of them."""
 FREED_PER_TURN: Final = 500
 """How many replaced units one turn frees after a freeze."""
+UNLOADED_BYTES_MAX = 8 << 20
+"""How much of an excess is unloaded at once, as after `maxmemory` was lowered. Freeing that takes about 15 ms."""
 ROOM_BYTES_MIN: Final = 1 << 20
 """Changed sections never shrink the cache below this size. Otherwise a command would reread the same units."""
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.storage import store_loading
+from respkv.storage import section_cache, store_loading
 from tests.simulation.scene import Scene
 
 MAXMEMORY = 100_000
@@ -59,3 +59,24 @@ def test_young_tombstones_leave_memory_before_values() -> None:
         scene.run(0.5)
     assert store_loading.cold(store, [key.encode() for key in values]) == []
     assert store.key_counts.cold_reapable.count() > 2000
+
+
+@pytest.mark.slow
+def test_sections_leave_in_steps_when_maxmemory_is_lowered(monkeypatch) -> None:
+    """Freeing 300 MB of them takes half a second."""
+    step_bytes = 50_000
+    monkeypatch.setattr(section_cache, "UNLOADED_BYTES_MAX", step_bytes)
+    scene = Scene(nodes=1, directives={"maxmemory": "3mb"}, memtable_bytes=MEMTABLE_BYTES)
+    for thousand in range(10):
+        scene.ask(0, "SADD large " + " ".join(f"{thousand}.{number:0100}" for number in range(1000)))
+        scene.run(0.5)
+    store = scene.node(0).store
+    sizes = [store.elements.cache.used_bytes]
+    assert sizes[0] > 10 * step_bytes
+    unload = section_cache.SectionCache.unload
+    monkeypatch.setattr(section_cache.SectionCache, "unload", lambda *all: sizes.append(unload(*all)) or sizes[-1])
+    scene.ask(0, f"CONFIG SET maxmemory {MAXMEMORY}")
+    assert scene.ask(0, f"SISMEMBER large 0.{0:0100}") == [1]
+    scene.run(1.0)
+    assert max(sizes[1:]) < 2 * step_bytes
+    assert store.used_bytes <= MAXMEMORY

@@ -13,12 +13,12 @@ from typing import Final, NamedTuple
 
 from respkv.background.local_node import LocalNode
 from respkv.datatypes.types.deadlines import deadlines_of
+from respkv.storage.section_cache import UNLOADED_BYTES_MAX
 from respkv.versions.records import FOREVER, TYPE_AT, elements_due_ms, identity
 
 LOOK_S: Final = 1.0
 CHECKED_PER_LOOK: Final = 2000
-UNLOADED_BYTES_MAX: Final = 8 << 20
-"""Both limits keep a tick short."""
+"""This keeps a tick short."""
 
 
 class _Expired(NamedTuple):

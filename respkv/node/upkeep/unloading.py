@@ -14,7 +14,7 @@ from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
 from respkv.metrics import NodeStatistics
 from respkv.node.upkeep.backlog import Backlog
-from respkv.storage import store_unloading
+from respkv.storage import section_cache, store_unloading
 from respkv.storage.hints import HintBook
 from respkv.storage.store import Store
 from respkv.versions.records import holds_value
@@ -114,13 +114,12 @@ class Unloading:
         ):
             self._tombstones_at = now + TOMBSTONES_INTERVAL_S
             count += self._unload_tombstones()
-        if store.used_bytes > bytes_max and self._unload_sections(bytes_max):
-            self._unloaded_at = now
-        if store.used_bytes > bytes_max:
+        freed_bytes = self._unload_sections(bytes_max) if store.used_bytes > bytes_max else 0
+        if store.used_bytes > bytes_max and freed_bytes < section_cache.UNLOADED_BYTES_MAX:
             count += self._unload_unused(bytes_max)
-        if store.used_bytes > bytes_max + bytes_max // STEP_SHARE or (store.used_bytes > bytes_max and not count):
-            store.elements.cache.unload(store.used_bytes - bytes_max)
-        if count or spared_total != store.residency.reference_bits.cleared_total:
+            if store.used_bytes > bytes_max + (bytes_max // STEP_SHARE if count else 0):
+                freed_bytes += self._unload_cached(store.used_bytes - bytes_max)
+        if count or freed_bytes or spared_total != store.residency.reference_bits.cleared_total:
             self._statistics.unloaded_records_total += count
             self._unloaded_at = now
 
@@ -132,13 +131,17 @@ class Unloading:
         store, cache = self._store, self._store.elements.cache
         excess = store.used_bytes - bytes_max
         records_bytes = store.used_bytes - cache.used_bytes - store.elements.unstored_bytes
-        return cache.unload(excess if cache.used_bytes > records_bytes else excess // SECTIONS_SHARE)
+        return self._unload_cached(excess if cache.used_bytes > records_bytes else excess // SECTIONS_SHARE)
+
+    def _unload_cached(self, size: int) -> int:
+        return self._store.elements.cache.unload(min(size, section_cache.UNLOADED_BYTES_MAX))
 
     def sections_bytes_max(self) -> int:
         """Return how much memory the stored sections may take before the next turn has ended."""
         store, bytes_max = self._store, self._limit.bytes_max()
-        room_bytes = bytes_max - (store.used_bytes - store.elements.cache.used_bytes)
-        return max(room_bytes, 0) + bytes_max // TURN_SHARE + 1
+        cached_bytes = store.elements.cache.used_bytes
+        room_bytes = bytes_max - (store.used_bytes - cached_bytes)
+        return max(room_bytes, cached_bytes - section_cache.UNLOADED_BYTES_MAX, 0) + bytes_max // TURN_SHARE + 1
 
     def _unload_unused(self, bytes_max: int) -> int:
         store, keep, total = self._store, self._needed_keys(), 0
