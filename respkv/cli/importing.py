@@ -24,7 +24,7 @@ from respkv.client.connection import LOOPBACK, Address, UnreachableError, connec
 from respkv.client.redis_node import RedisNode
 from respkv.copying.follow.follower import Plan
 from respkv.copying.follow.source import Selection
-from respkv.copying.redis_databases import check_target, find_databases, show_databases
+from respkv.copying.redis_databases import check_target, counts_in, find_databases, show_databases
 from respkv.copying.redis_indexes import Indexes
 from respkv.copying.redis_libraries import libraries_of
 from respkv.copying.redis_masters import Masters
@@ -98,7 +98,7 @@ def run_import(
     origin, cluster = RedisNode(source), RedisNode(address)
     advice = f"`{_url_of(source, 'N')} --into M` copies one database into another"
     selection = selection_of(match or "*", prefix=prefix, bitmaps=bitmaps)
-    _warn_of_keydb(origin)
+    code_min = int(_warn_of_keydb(origin))
     if follow:
         _refuse_same_cluster(origin, cluster, advice="--follow needs another server as its source")
         plan = Plan(
@@ -110,21 +110,29 @@ def run_import(
             has_definitions=not match,
             advice=advice,
         )
-        return run_following(origin, cluster, plan)
+        return max(run_following(origin, cluster, plan), code_min)
     if replace or replace_all:
         option = "--replace" if replace else "--replace-all"
         raise RefusedError(f"{option} belongs to --follow. Without that, an import replaces keys and deletes none")
     with explaining_interrupts() as outcome:
-        return _copy_once(origin, cluster, selection, outcome, match=match, into=into, advice=advice)
+        return max(_copy_once(origin, cluster, selection, outcome, match=match, into=into, advice=advice), code_min)
 
 
-def _warn_of_keydb(source: RedisNode) -> None:
-    """Only KeyDB has this field in INFO. Its DUMP omits the expiries of elements, and no command lists them."""
-    if "mvcc_depth" in source.info():
-        complain(
-            "warning: the source is KeyDB. Members and fields that have an expiry from EXPIREMEMBER become permanent. "
-            "To keep their expiries, restore its dump.rdb instead"
-        )
+def _warn_of_keydb(source: RedisNode) -> bool:
+    """Return whether elements may lose their expiries. KeyDB's DUMP omits those, and no command lists them.
+
+    Only KeyDB has `mvcc_depth` in INFO. Its count of `expires` includes the keys of which only elements expire.
+    """
+    info = source.info()
+    if "mvcc_depth" not in info:
+        return False
+    may_lose = any(counts_in(info, "expires").values())
+    complain(
+        "warning: the source is KeyDB. Members and fields that have an expiry from EXPIREMEMBER become permanent. "
+        + ("Some of its keys or elements expire, so this import will exit with 1. " if may_lose else "")
+        + "To keep their expiries, restore its dump.rdb instead"
+    )
+    return may_lose
 
 
 def selection_of(match: str, *, prefix: str, bitmaps: str) -> Selection:

@@ -94,6 +94,8 @@ def test_an_import_from_keydb_warns_of_the_expiries_that_it_cannot_see(node, mon
     info = RedisNode.info
     monkeypatch.setattr(RedisNode, "info", lambda server: info(server) | {"mvcc_depth": "0"})
     assert (respkv(*words), "EXPIREMEMBER" in capsys.readouterr().err) == (0, True)
+    monkeypatch.setattr(RedisNode, "info", lambda server: info(server) | {"mvcc_depth": "0", "db0": "keys=1,expires=1"})
+    assert (respkv(*words), "will exit with 1" in capsys.readouterr().err) == (1, True)
 
 
 @pytest.mark.usefixtures("either_size")
