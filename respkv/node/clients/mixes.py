@@ -1,7 +1,8 @@
 """Sends a *mix* to the leaders of its keys: pipelined GETs and SETs that would often have to wait for each other. Pure.
 
-Without a leader, a pipeline waits for a round trip wherever a scope changes between GET and SET (see `scopes`). A
-leader runs all its commands of a mix in order, as one job. SETEX, and a SET with an expiry, count as SETs.
+On the *plain way*, the client's node sends a GET or a SET straight to the replicas. A pipeline then waits for a round
+trip wherever a scope changes between GET and SET (see `scopes`). A leader instead runs all its commands of a mix in
+order, as one job. SETEX, and a SET with an expiry, count as SETs.
 
 Rule 1: A mix is a barrier. It begins when no command of its connection is pending, and later ones wait for its end.
 Rule 2: A command that its leader has certainly not run goes back to the backlog, and takes the plain way from there. So
