@@ -62,8 +62,19 @@ class Keys:
         self._node = node
         self._value_bytes = value_bytes
         self.numbers = range(0)
+        self.hashes_count = 0
         self.problems: Counter[str] = Counter()
         """Error replies and wrong answers, by their text."""
+
+    def count(self) -> int:
+        return len(self.numbers) + self.hashes_count
+
+    def add_hash(self, fields_count: int) -> None:
+        name, self.hashes_count = b"hash:%d" % self.hashes_count, self.hashes_count + 1
+        self.send(
+            packed("HSET", name, *[word for number in part for word in (name_of(number), value_of(number))])
+            for part in _parts(range(fields_count), COMMAND_BYTES // SHORT_BYTES)
+        )
 
     def grow(self, count: int) -> int:
         """Write new keys until there are `count`. Return how many were written."""

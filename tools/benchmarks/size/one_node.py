@@ -1,18 +1,18 @@
 """The rows of `--size` that measure one node, and Kvrocks beside it, while these grow from one size to the next.
 
-Names have 16 bytes and arrive in no order. Values are 64 random hexadecimal digits. Writing and memory are also
-reported at 500,000 keys.
+Names have 16 bytes and arrive in no order. Values are 64 random hexadecimal digits.
 
 - `write`: `MSET` of 1,000 keys, four at a time. The cost is the mean from the first key on, and includes the
-  compactions until the server is idle. A refused write counts as an error, and is sent again. The next five rows need
-  the keys, so they include this one.
+  compactions until the server is idle. A refused write counts as an error, and is sent again. Two sizes are compared
+  only if both exceed `maxmemory`. The next five rows need the keys, so they include this one.
 - `read`: `MGET` of 100 keys at a time, for 20,000 random keys. The tables are usually in the page cache, so this shows
   CPU time and not the disk.
 - `delete`: 100 `DEL`s. Then other keys are written again, 1.5 times `maxmemory` of them, to push the tombstones out of
   memory. Then `tombstone-grace` is lowered to 1. The figure counts all rows that the node scans until they are reaped.
 - `stop`, `kill`: SIGTERM or `kill -9`, right after 2 % more keys were written, but at most 100,000. The times run from
   the start of the process to the first value from `GET`, and until `DBSIZE` answers and `respkv ready` would succeed.
-  Then the new keys and a sample of the others are read.
+  Then the new keys and a sample of the others are read. Before `stop`, 2 % of the keys get an expiry, 1 % are deleted,
+  and ten hashes get a field for every 200 keys each. After it, the row waits for the scan that checks the summary.
 - `flush`: The time to the reply of `FLUSHDB`, and the CPU time until the disk space has returned and the server is
   idle. The smaller size has servers of its own.
 - `2kb`: `write` and `read` with values of 2 KB.
@@ -44,9 +44,11 @@ from tools.benchmarks.size.processes import (
 from tools.cluster.harness import wait_until
 from tools.cluster.wire import is_error
 
-REFERENCE_KEYS = 500_000
 WRITING_RATIO_MAX = 1.5
-"""Of the processor time for writing a key, to that with `REFERENCE_KEYS`."""
+"""Of the processor time for writing a key, to that with a tenth of the keys."""
+READY_S_MAX = 10
+"""After a clean stop."""
+LARGE_HASHES = 10
 RESIDENT_MB_MAX = {100: 300}
 """The goal for resident memory, by `maxmemory`."""
 DELETIONS = 100
@@ -56,17 +58,22 @@ UNSAVED_KEYS_MAX = 100_000
 LOOK_S = 0.2
 
 WRITING = Quantity("processor time for writing a key", "μs")
+WRITING_IN_MEMORY = Quantity("processor time for writing a key, while all fit into memory", "μs")
 RESIDENT = Quantity("resident memory after writing", "MB")
 READING = Quantity("processor time for reading a cold key", "μs")
 REAPING = Quantity("rows that one DEL makes the reaper read", "", floor=1)
+CHECKED = Quantity("start after a clean stop: the scan has checked the summary", "s", is_linear=True)
 FLUSH_REPLY = Quantity("time to its reply", "s")
 FLUSH_WORK = Quantity("processor time, with what follows", "s", floor=0.5, is_linear=True)
 
 
-def _write(growth: Growth, keys: int, servers: Sequence[Server], *, resident_mb_max: int | None = None) -> Figures:
+def _write(
+    growth: Growth, keys: int, servers: Sequence[Server], *, fits: bool, resident_mb_max: int | None = None
+) -> Figures:
     costs_us = [server.grow(keys) for server in servers]
-    reference_us = growth.values.get((WRITING, REFERENCE_KEYS))
-    yield growth.figure(WRITING, keys, costs_us, bound=reference_us and WRITING_RATIO_MAX * reference_us)
+    reference_us = growth.values.get((WRITING, keys // STEP))
+    quantity = WRITING_IN_MEMORY if fits else WRITING
+    yield growth.figure(quantity, keys, costs_us, bound=reference_us and WRITING_RATIO_MAX * reference_us)
     yield growth.figure(RESIDENT, keys, [server.node.rss_bytes() / MB for server in servers], bound=resident_mb_max)
 
 
@@ -132,7 +139,7 @@ def _wait_counted(server: Server) -> None:
 
     def is_counted() -> bool:
         size = server.node.ask("DBSIZE")
-        if not is_error(size) and size != len(server.keys.numbers):
+        if not is_error(size) and size != server.keys.count():
             server.keys.problems["a wrong DBSIZE"] += 1
         return not is_error(size) and is_ready(server.node)
 
@@ -156,7 +163,25 @@ def _restart(growth: Growth, keys: int, servers: Sequence[Server], *, how: signa
         data.check([*data.numbers[before:], *data.sample()])
     yield growth.figure(Quantity(f"start after {title}: first reply", "s", floor=2), keys, replies_s, bound=bound_s)
     ready = Quantity(f"start after {title}: ready, and DBSIZE is right", "s", is_linear=True)
-    yield growth.figure(ready, keys, ready_s)
+    yield growth.figure(ready, keys, ready_s, bound=None if how == signal.SIGKILL else READY_S_MAX)
+
+
+def _stop(growth: Growth, keys: int, servers: Sequence[Server], _: Setup) -> Figures:
+    """Restart after a clean stop, with expiring keys, tombstones and large collections."""
+    node, expiring = servers[0].node, keys // 50
+    for data in (server.keys for server in servers):
+        data.delete(keys // 100)
+        data.set_each(data.numbers[-expiring:], "EX", 86400)
+        for _number in range(LARGE_HASHES):
+            data.add_hash(keys // 200)
+    counted = node.info()["db0"].split(",")[:2]
+    yield from _restart(growth, keys, servers, how=signal.SIGTERM)
+    counted[0] = f"keys={servers[0].keys.count()}"
+    at_start = node.info()["db0"].split(",")[:2]
+    wait_until("the scan ends", lambda: node.info()["respkv_unread_percent"] == "0", within_s=STEP_S_MAX, every_s=1)
+    if not counted == at_start == node.info()["db0"].split(",")[:2]:
+        servers[0].keys.problems["wrong counts in INFO"] += 1
+    yield growth.figure(CHECKED, keys, [float(node.info()["uptime_in_seconds"]) or 1])
 
 
 def _flush(growth: Growth, keys: int, servers: Sequence[Server]) -> Figures:
@@ -170,7 +195,7 @@ def _flush(growth: Growth, keys: int, servers: Sequence[Server]) -> Figures:
             if (reply := wire.ask("FLUSHDB")) != b"OK":
                 data.problems[str(reply)] += 1
         replies_s.append(time.monotonic() - started)
-        sample, data.numbers = data.sample(), range(0)
+        sample, data.numbers, data.hashes_count = data.sample(), range(0), 0
         if server is servers[0]:
             _wait_counted(server)
             wait_freed(server.node, bytes_before=before_bytes)
@@ -184,7 +209,7 @@ def _flush(growth: Growth, keys: int, servers: Sequence[Server]) -> Figures:
 AT_EACH_SIZE: dict[str, Callable[[Growth, int, Sequence[Server], Setup], Figures]] = {
     "read": _read,
     "delete": _delete,
-    "stop": lambda growth, keys, servers, _: _restart(growth, keys, servers, how=signal.SIGTERM),
+    "stop": _stop,
     "kill": lambda growth, keys, servers, _: _restart(growth, keys, servers, how=signal.SIGKILL),
 }
 ROWS = ("write", *AT_EACH_SIZE, "flush")
@@ -194,10 +219,11 @@ def short_values(setup: Setup, names: Collection[str], folder: Path) -> Figures:
     """Measure these of `ROWS`. All of them need the keys, so writing is always measured."""
     growth, tenth = Growth(), setup.keys // STEP
     with single_servers(folder / "growing", setup) as servers:
-        for keys in sorted({tenth, min(REFERENCE_KEYS, setup.keys), setup.keys}):
-            yield from _write(growth, keys, servers, resident_mb_max=RESIDENT_MB_MAX.get(setup.maxmemory_mb))
+        for keys in (tenth, setup.keys):
+            fits = keys * RECORD_BYTES < setup.maxmemory_mb * MB
+            yield from _write(growth, keys, servers, fits=fits, resident_mb_max=RESIDENT_MB_MAX.get(setup.maxmemory_mb))
             for name, row in AT_EACH_SIZE.items():
-                if name in names and keys in {tenth, setup.keys}:
+                if name in names:
                     yield from row(growth, keys, servers, setup)
             yield from growth.promises(keys, servers)
         if "flush" not in names:
@@ -216,6 +242,6 @@ def long_values(setup: Setup, folder: Path) -> Figures:
     growth = Growth(prefix=f"values of 2 KB, maxmemory {setup.maxmemory_mb}mb: ")
     with single_servers(folder / "long", setup, value_bytes=LONG_BYTES) as servers:
         for keys in (setup.keys // STEP, setup.keys):
-            yield from _write(growth, keys, servers)
+            yield from _write(growth, keys, servers, fits=keys * LONG_BYTES < setup.maxmemory_mb * MB)
             yield from _read(growth, keys, servers, setup)
             yield from growth.promises(keys, servers)

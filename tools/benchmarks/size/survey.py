@@ -1,4 +1,4 @@
-"""The row `survey` of `--size`: how long a restarted node counts its keys, at rest and beside clients.
+"""The row `survey` of `--size`: how long a node counts its keys after a crash, at rest and beside clients.
 
 The node restarts at rest, beside 200 requests a second, and under eight connections that each keep 200 SETs of new keys
 in flight. The last may take three times as long as the first. All three are repeated without `maxmemory`. The row needs
@@ -34,10 +34,10 @@ def _is_scanning(node: NodeProcess) -> bool:
 
 
 def _restart(server: Server) -> float:
-    """Restart an idle node, and return when it began to answer."""
+    """Kill an idle node and start it again. Return when it began to answer."""
     node = server.node
     wait_idle(node)
-    server.stop(signal.SIGTERM)
+    server.stop(signal.SIGKILL)
     node.start()
     wait_until(f"{node.name} answers", lambda: node.ask("PING") == b"PONG", within_s=STEP_S_MAX, every_s=0.01)
     return time.monotonic()
