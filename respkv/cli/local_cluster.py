@@ -232,6 +232,8 @@ def directives_of(arguments: Sequence[str]) -> dict[str, list[str]]:
             raise ConfigurationError(
                 f"`respkv up` takes no option for {what}; add that line to each DIR/n*/respkv.conf."
             )
+        if "=" in line.name:
+            raise ConfigurationError(f"--{line.name}: put a space between a directive and its value, instead of =.")
         if directive is None:
             raise ConfigurationError(f"--{line.name} is no directive; conf/respkv.conf explains all there are.")
         if directive.name in OWNED:

@@ -50,3 +50,8 @@ def test_the_folder_of_an_archive_does_not_depend_on_where_a_node_is_started_aga
     monkeypatch.chdir(tmp_path)
     for given, kept in {"old": str(tmp_path / "old"), "s3://bucket/a": "s3://bucket/a", "": ""}.items():
         assert directives_of(["--archive-url", given]) == {"archive-url": [kept]}
+
+
+def test_an_option_with_an_equals_sign_is_explained() -> None:
+    with pytest.raises(ConfigurationError, match="put a space between a directive and its value"):
+        directives_of(["--cluster-enabled=no"])
