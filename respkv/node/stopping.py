@@ -133,7 +133,7 @@ class Stopping:
         return not any(client.pending and client.unblock is None for client in self._admission.clients.values())
 
     def has_time_for_summary(self, now: float) -> bool:
-        return self.code == 0 and now + SUMMARY_S <= self._began + self._settings.shutdown_timeout
+        return now + SUMMARY_S <= self._began + self._settings.shutdown_timeout
 
     def next_due(self) -> float:
         return self._deadline if self._deadline > self._turn.now else math.inf

@@ -28,7 +28,7 @@ def promises_in(figures) -> list[bool]:
 @pytest.mark.slow
 @pytest.mark.release
 @pytest.mark.parametrize(
-    ("names", "compared"), [("read flush", 7), ("delete", 4), ("stop kill", 7), ("2kb", 4), ("expiry", 3), ("move", 3)]
+    ("names", "compared"), [("read flush", 6), ("delete", 3), ("stop kill", 7), ("2kb", 4), ("expiry", 3), ("move", 3)]
 )
 def test_row_compares_two_sizes_and_keeps_the_promises(names, compared, tmp_path):
     # A tombstone stays for at least twice `request-timeout`.

@@ -43,5 +43,9 @@ def test_a_start_uses_the_summary_unless_it_is_damaged_or_old(tmp_path):
         assert not restart(lambda _: kept[0])
         assert restart()
         assert node.info("keyspace")["db0"].startswith(f"keys={COUNT + 50},expires={COUNT},")
+        assert "no clean stop has left a valid summary" in node.log()
+        assert node.ask("CONFIG", "SET", "shutdown-timeout", 1) == b"OK"
+        assert not restart()
+        assert "saved no summary, so the next start must count all keys: too little of shutdown-timeout" in node.log()
         assert OTHER_ROWS not in node.log()
         assert "missing or damaged" not in node.log()
