@@ -54,6 +54,7 @@ from tools.benchmarks.size.processes import (
     peak_mb,
     respkv_cluster,
     wait_compacted,
+    wait_idle,
     written_bytes,
 )
 from tools.cluster.harness import Cluster, NodeProcess, wait_until
@@ -291,6 +292,8 @@ def _promises(name: str, stage: Stage, problems: Counter[str]) -> Figures:
 
 
 def _play(name: str, stage: Stage, *, usual_s: float) -> Figures:
+    # The compactions after a load would raise the usual p99, and so hide the effect of the scene.
+    wait_idle(*stage.cluster.running)
     stage.reset()
     with Foreground(stage.cluster[0].port, request=CheckedRequests(stage.keys.numbers)) as client:
         time.sleep(WARM_UP_S)
