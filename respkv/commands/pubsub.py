@@ -20,6 +20,7 @@ from respkv.engine.spec import ALL, FIRST
 from respkv.engine.table import wrong_subcommand
 from respkv.errors import ClientError
 from respkv.ids import NodeId
+from respkv.keyspace.events import Message
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.host import scripts_in
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
@@ -151,7 +152,7 @@ def publish_led(db: Keyspace, words: list[bytes]) -> bytes:
     """Publish a message together with the changes of a script or a transaction."""
     name, channel, message = words
     kind = _kind_to_publish(name, channel)
-    db.add_event((kind, channel, message))
+    db.add_event(Message(kind, channel, message))
     return integer(scripts_in(db).node.receivers(kind, channel))
 
 

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Container
+from enum import Enum, auto
 from typing import Final
 
 from respkv.consensus.tickets import Ledger, Ticket
@@ -29,7 +30,7 @@ AGE_MAX_S: Final = 30.0
 """Replies are dropped when their origin has been silent for this long."""
 REPLY_BYTES_MAX: Final = 1 << 20
 WINDOW_BYTES: Final = 2 << 20
-"""See rule 6. The batch that fills a window can exceed it by about 2 MiB."""
+"""An origin's commands wait while its ledger is larger. The batch that fills it can exceed this by about 2 MiB."""
 BYTES_MAX: Final = 16 << 20
 """For all replies of a group."""
 SMALL_BYTES: Final = 4096
@@ -37,6 +38,23 @@ SMALL_BYTES: Final = 4096
 SHORT_REPLY_BYTES: Final = 256
 ENTRY_BYTES: Final = 12
 """What a reply takes in a proposal besides its own bytes."""
+DROPPED_REPLY: Final = b""
+"""Replaces a reply for which a ledger has no room. The entry still proves that its command has run."""
+REPEATABLE: Final = 0
+"""The number of a command whose reply is not kept, because it can safely run again."""
+
+
+class Fate(Enum):
+    """What the ledger of a closed series proves about one of its commands."""
+
+    REPLY_KEPT = auto()
+    """It has run, and the ledger has its reply."""
+    REPLY_DROPPED = auto()
+    """It has run, but its reply was too long to keep."""
+    NOT_RUN = auto()
+    """It has had no effect, and never will. Only such a command may be sent again."""
+    UNKNOWN = auto()
+    """It may have run. Its entry would have been dropped by now, or the ledger could not be read."""
 
 
 class Numbered:
@@ -47,9 +65,12 @@ class Numbered:
     def __init__(self, ticket: Ticket, number: int) -> None:
         self.ticket = ticket
         self.number = number
-        """0 if the reply need not be kept, because the command can be repeated."""
+        """The key of its reply in the ledger, or `REPEATABLE`."""
         self.ledger: Ledger | None = None
         """Set by the leader before the command runs."""
+
+    def keeps_reply(self) -> bool:
+        return self.number != REPEATABLE
 
     def is_closed(self) -> bool:
         return self.ledger is not None and self.ledger.is_closed
@@ -132,7 +153,7 @@ class Ledgers:
         Long replies go first, and of those the oldest, which have most likely arrived.
         """
         for ledger in self.by_origin.values():
-            excess_bytes -= sum([len(message[2]) for messages in ledger.messages.values() for message in messages])
+            excess_bytes -= sum([len(message.text) for messages in ledger.messages.values() for message in messages])
             ledger.messages = {}
         kept = [
             (len(reply) > SHORT_REPLY_BYTES, len(ledger.replies) - place, len(reply), origin, number)
@@ -142,7 +163,7 @@ class Ledgers:
         for _, _, length, origin, number in sorted(kept, reverse=True):
             if excess_bytes <= 0:
                 return
-            self.by_origin[origin].replies[number] = b""
+            self.by_origin[origin].replies[number] = DROPPED_REPLY
             excess_bytes -= length
 
 
@@ -159,4 +180,11 @@ def _drop_replies(ledger: Ledger) -> None:
 
 def keep(ledger: Ledger, number: int, reply: bytes) -> None:
     """Enter the reply of a command that has run."""
-    ledger.replies[number] = reply if len(reply) <= REPLY_BYTES_MAX else b""
+    ledger.replies[number] = reply if len(reply) <= REPLY_BYTES_MAX else DROPPED_REPLY
+
+
+def fate_in(ledger: Ledger, number: int) -> Fate:
+    """Return what has become of a command. Its series must be closed."""
+    if number in ledger.replies:
+        return Fate.REPLY_DROPPED if ledger.replies[number] == DROPPED_REPLY else Fate.REPLY_KEPT
+    return Fate.UNKNOWN if number <= ledger.dropped else Fate.NOT_RUN

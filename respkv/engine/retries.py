@@ -1,14 +1,18 @@
 """Sends commands again after their leader has failed, where no command can run twice because of that. Pure.
 
-In an eventually consistent database, only reads are repeated. In a linearizable one, this node numbers its commands to
-each group in a *series*, and can ask the next leader which of them have run (see `consensus.ledgers`).
+In an eventually consistent database, only reads are repeated.
+
+A linearizable database, or a shard of one, is a *group* with one leader. This node numbers its commands to each group
+in a *series*, and the group keeps their replies in a *ledger* until this node acknowledges them (`consensus.ledgers`).
+When a command fails, this node asks the current leader to *close* the series. None of its commands can run after that,
+so the ledger shows the `Fate` of each: it gets its kept reply, is sent again in the next series, or fails.
 
 Rule 1: After a failure, the group gets no new command until the series is closed. The next series would erase its
 ledger.
-Rule 2: Then a command that is in the ledger gets that reply, and the others are sent again in order, as new commands.
-Replies that arrive meanwhile do not count: a read may have run in front of a write that has to be repeated.
+Rule 2: While a series is closing, replies are not delivered: a read may have run in front of a write that has to be
+repeated. Afterwards the commands that have not run are sent again in their order.
 Rule 3: A read that is repeated must not see the later writes of its connection. So the ledger keeps its reply if there
-are any. Without a ledger, it fails if one of them has the same key.
+are any. In an eventually consistent database, it fails if one of them has the same key (`Job.is_repeatable`).
 Rule 4: A command is not sent again if a later one of its connection has run in its group. It fails without an effect.
 Rule 5: A command of a linearizable database is retried for up to `RETRY_S` while its client is connected and a majority
 of its group answers this node. Otherwise it gets only `WAIT_TIMEOUTS`.
@@ -18,10 +22,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Generator
+from enum import Enum, auto
 from typing import Any, Final
 
 from respkv import formats
-from respkv.consensus.ledgers import SMALL_BYTES, WINDOW_BYTES, Numbered, replies_bytes
+from respkv.consensus.ledgers import REPEATABLE, SMALL_BYTES, WINDOW_BYTES, Fate, Numbered, fate_in, replies_bytes
 from respkv.consensus.tickets import Ledger, Ticket
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.refusals import blames_cluster, denies_effect
@@ -39,10 +44,10 @@ from respkv.transport import codec
 from respkv.transport.steps import Lead, Pause, Step, Steps
 
 WAIT_TIMEOUTS: Final = 2.5
-"""How long a command waits for a leader, in units of `request-timeout`. Without a verdict, another node leads three
-seconds after one has stopped."""
+"""How long a command waits for a leader, in units of `request-timeout`. That covers the slowest failover: three
+seconds, if the peers of a silent leader cannot agree that it has failed."""
 RETRY_S: Final = 20.0
-"""See rule 5. It is less than the time for which a ledger keeps a reply."""
+"""How long a linearizable command is retried at most. It must be less than `ledgers.AGE_MAX_S`."""
 PAUSE_S: Final = 0.01
 """The pause before each retry. A broken link may not have changed the leader yet."""
 QUIET_S: Final = 0.1
@@ -67,12 +72,17 @@ class _Attempt(Job):
         self.seen, self.held_since, self.counts_hits = job.seen, job.held_since, job.counts_hits
         self._retries = retries
         self.job = job
+        """The client's command, which only `deliver` finishes. The inherited `reply` is what this attempt has got from
+        its leader, and empty until then."""
         self.series = series
         self.began = job.retried_since or job.held_since or now
+        """When the command first had to wait or failed, or else when this attempt began."""
         self.number = 0
+        """Its place in the series, from 1 on. `_Series.add` sets it."""
         self.previous: _Attempt | None = None
         """The command before it in its connection's pipeline."""
         self.is_overtaken = False
+        """Whether a later command of its pipeline may have run. If so, it is never sent again."""
 
     def finish(self) -> None:
         self._retries.on_reply(self)
@@ -83,38 +93,68 @@ class _Attempt(Job):
     def is_stale(self, *, is_delayed: bool) -> bool:
         return self.job.is_stale(is_delayed=is_delayed)
 
+    def has_result(self) -> bool:
+        """Return whether the command's own reply has arrived, and not an error about the cluster."""
+        return bool(self.reply) and not blames_cluster(self.reply)
+
     def deliver(self, reply: bytes) -> None:
         job = self.job
         job.reply, job.last, job.has_replaced = reply, self.last, self.has_replaced
         job.finish()
 
+    def keep_earlier_reads(self) -> None:
+        """Have the ledger keep the replies of the reads before this write. If repeated, they would see its effect."""
+        earlier = self.previous
+        while earlier is not None and earlier.numbered is not None and not earlier.numbered.keeps_reply():
+            earlier.numbered.number = earlier.number
+            earlier = earlier.previous
+
     def overtake_earlier(self) -> None:
-        """Note that this command has run (rule 4)."""
+        """Note that this command may have run, so that the earlier ones of its pipeline cannot run after it."""
         earlier, self.previous = self.previous, None
         while earlier is not None and not earlier.is_overtaken:
             earlier.is_overtaken, earlier = True, earlier.previous
 
 
+class _State(Enum):
+    """The states of a series. It passes through them once, in this order."""
+
+    ACTIVE = auto()
+    """New commands are numbered and sent, and replies are delivered."""
+    CLOSING = auto()
+    """A command has failed, and this node waits for the ledger. New commands are held, and no reply is delivered."""
+    ENDED = auto()
+    """The ledger has arrived, or the wait for it has timed out. New commands begin the next series."""
+
+
 class _Series:
-    """The commands of this node to one group that have no reply yet."""
+    """The commands of this node to one group, from one failure to the next."""
 
     def __init__(self, origin: NodeId, *, group: int, number: int, shards: int) -> None:
-        """`shards` is that of the ring. Other shards have other ledgers."""
         self._origin = origin
-        self.group, self.number, self.shards = group, number, shards
+        self.group = group
+        self.number = number
+        """Higher than that of every earlier series of this process."""
+        self.shards = shards
+        """The number of shards when it began, or 0 if the group is no shard. Other shards have other ledgers."""
+        self.state = _State.ACTIVE
         self.open: dict[int, _Attempt] = {}
+        """The commands that were sent and whose clients have no reply, by ascending number. Empty once ENDED."""
+        self.held: list[Job] = []
+        """The commands that wait for the next series. Empty unless CLOSING."""
         self._last_number = 0
         self._ticket = Ticket(origin, number, 0, [])
+        """Names the series to the leader, and acknowledges replies. The commands of a turn share one."""
         self._turn_number, self._is_ticket_new = -1, False
+        """The turn of the last command, and whether the ticket was made in it."""
         self._last_of: dict[int, _Attempt] = {}
         """By connection, its last command of this turn. Commands of different turns never overlap."""
         self._received: list[int] = []
         self.received_bytes = 0
         """The kept replies that the next ticket acknowledges, and their length."""
-        self.held: list[Job] | None = None
-        """From the first failure on: the commands that wait for the next series (rule 1)."""
 
     def add(self, attempt: _Attempt, turn_number: int) -> None:
+        """Give a command its number and its ticket, and decide whether the ledger keeps its reply."""
         number = attempt.number = self._last_number = self._last_number + 1
         self.open[number] = attempt
         if turn_number != self._turn_number:
@@ -123,26 +163,32 @@ class _Series:
         if (not self._is_ticket_new and needs_ticket(attempt)) or attempt.words[0] == BARRIER:
             self._ticket, self._is_ticket_new = self._next_ticket(), True
         writes = attempt.is_write and (not attempt.words[0].startswith(b"@") or _may_write(attempt.words))
-        attempt.numbered = Numbered(self._ticket, number if writes else 0)
+        attempt.numbered = Numbered(self._ticket, number if writes else REPEATABLE)
         if connection := attempt.job.connection_id():
-            earlier = attempt.previous = self._last_of.get(connection)
+            attempt.previous = self._last_of.get(connection)
             self._last_of[connection] = attempt
-            while writes and earlier is not None and earlier.numbered is not None and not earlier.numbered.number:
-                earlier.numbered.number, earlier = earlier.number, earlier.previous  # Rule 3.
+            if writes:
+                attempt.keep_earlier_reads()
 
     def _next_ticket(self) -> Ticket:
         received, self._received, self.received_bytes = self._received, [], 0
         floor = next(iter(self.open))
         return Ticket(self._origin, self.number, floor, [number for number in received if number > floor])
 
-    def take_open(self) -> list[_Attempt]:
-        """Remove and return the open commands, in order."""
-        attempts, self.open, self._last_of = list(self.open.values()), {}, {}
-        return attempts
+    def begin_closing(self) -> None:
+        assert self.state is _State.ACTIVE
+        self.state = _State.CLOSING
+
+    def end(self) -> tuple[list[_Attempt], list[Job]]:
+        """Remove and return the open and the held commands, each in their order."""
+        assert self.state is _State.CLOSING
+        attempts, held = list(self.open.values()), self.held
+        self.state, self.open, self.held, self._last_of = _State.ENDED, {}, [], {}
+        return attempts, held
 
     def remove(self, attempt: _Attempt) -> None:
         del self.open[attempt.number]
-        if attempt.numbered is not None and attempt.numbered.number:
+        if attempt.numbered is not None and attempt.numbered.keeps_reply():
             self._received.append(attempt.number)
             self.received_bytes += len(attempt.reply)
         if not self.open:
@@ -151,11 +197,11 @@ class _Series:
 
 def needs_ticket(job: Job) -> bool:
     """Return False for a read whose reply is not kept. It does no harm if it runs late, so it travels without one."""
-    return job.is_write or job.words[0] == BARRIER or (job.numbered is not None and job.numbered.number > 0)
+    return job.is_write or job.words[0] == BARRIER or (job.numbered is not None and job.numbered.keeps_reply())
 
 
 def _may_write(words: list[bytes]) -> bool:
-    """Internal commands count as writes even if they only read, or wait for a read such as XREAD."""
+    """Return whether an internal command can write. `is_write` is set for all of them, even for a blocked XREAD."""
     if words[0] == WAIT:
         return any(may_write(inner) for inner in decode_wait(words[1]).commands.values())
     return may_write(words)
@@ -180,10 +226,13 @@ class Retries:
         self._start = start
         self._publish = publish
         self._series: dict[int, _Series] = {}
-        """By group."""
+        """The current series of each group. None of them is ENDED."""
         self._last_series = 0
+        """The highest number that this node is known to have given a series."""
         self._has_ledgers = False
+        """Whether the cluster's format has ledgers. Until then, commands are not numbered and not retried."""
         self._is_acknowledging = False
+        """Whether `_acknowledge` is waiting to run."""
         self.running_count = 0
         """How many series and reads wait for a retry."""
 
@@ -238,7 +287,7 @@ class Retries:
             if not self._has_ledgers:
                 return False
         series = self._series_of(self._coordinator.table.ring.group_of(job.partition))
-        if series.held is not None:
+        if series.state is _State.CLOSING:
             job.retried_since = job.retried_since or job.held_since or self._turn.now
             series.held.append(job)
             return True
@@ -261,11 +310,12 @@ class Retries:
         return series
 
     def on_reply(self, attempt: _Attempt) -> None:
+        """Deliver the reply of an attempt, or begin to close its series if a retry may succeed."""
         series, reply = attempt.series, attempt.reply
-        if series.held is not None:
-            return  # Rule 2.
+        if series.state is not _State.ACTIVE:
+            return  # The ledger decides what the client gets.
         if reply.startswith(b"-") and self._is_worth_retry(attempt):
-            series.held = []
+            series.begin_closing()
             self.running_count += 1
             self._operations.start(self._recover(series, since=self._since(attempt)))
             return
@@ -273,7 +323,7 @@ class Retries:
         if attempt.previous is not None and not denies_effect(reply):
             attempt.overtake_earlier()
         if series.received_bytes > WINDOW_BYTES // 2 and series.open:
-            self._acknowledge_now(series.group)  # The open commands would soon wait for it.
+            self._acknowledge_now(series.group)  # The leader would soon hold the open commands back.
         elif series.received_bytes > UNACKNOWLEDGED_BYTES_MAX and not self._is_acknowledging:
             self._is_acknowledging = True
             self._operations.start(self._acknowledge())
@@ -289,9 +339,9 @@ class Retries:
             return False
         if not denies_effect(attempt.reply) or self._turn.now < attempt.began + self.patience_s():
             return True
-        return self._is_patient(attempt.job, since=attempt.began)
+        return self._may_retry_for_long(attempt.job, since=attempt.began)
 
-    def _is_patient(self, job: Job, *, since: float) -> bool:
+    def _may_retry_for_long(self, job: Job, *, since: float) -> bool:
         """Return whether a command may be retried beyond `WAIT_TIMEOUTS` (rule 5)."""
         return self._turn.now < since + RETRY_S and not job.has_client_left() and self._hears_majority(job.partition)
 
@@ -301,8 +351,8 @@ class Retries:
         return route.is_linearizable and len(route.counting - table.suspects) >= route.quorum.pw
 
     def _retry(self, job: Job, *, refusal: bytes = b"") -> None:
-        """Start a command in the next series. While rule 5 allows it, each attempt gets the full timeouts."""
-        job.held_since = 0.0 if self._is_patient(job, since=job.retried_since) else job.retried_since
+        """Start a command in the next series. While it may be retried for long, its timeouts begin anew."""
+        job.held_since = 0.0 if self._may_retry_for_long(job, since=job.retried_since) else job.retried_since
         self._run(job, refusal=refusal)
 
     def _may_have_leader(self, series: _Series) -> bool:
@@ -322,23 +372,38 @@ class Retries:
         if ledger is not None and ledger.series != series.number:
             # An earlier process of this node had a faster clock. So the group has run no command of this series.
             self._last_series, ledger = max(self._last_series, ledger.series), Ledger(series.number)
-        attempts, held = series.take_open(), series.held or []
+        attempts, held = series.end()
         for attempt in attempts:
             attempt.job.retried_since = attempt.job.retried_since or since
             if ledger is not None and attempt.number in ledger.replies:
                 attempt.overtake_earlier()
-                if not attempt.reply or blames_cluster(attempt.reply):
+                # A leader that has replied has also published the command's messages.
+                if not attempt.has_result():
                     self._publish([*ledger.messages.get(attempt.number, ())])
         for attempt in attempts:
-            if reply := _outcome(attempt, ledger):
-                attempt.deliver(reply)
-            else:
-                self._retry(attempt.job, refusal=attempt.reply if denies_effect(attempt.reply) else b"")
+            self._resolve(attempt, ledger)
         for job in held:
             self._retry(job)
         if ledger is not None and replies_bytes(ledger) > UNACKNOWLEDGED_BYTES_MAX:
             self._acknowledge_now(series.group)  # The next series erases that ledger.
         return b""
+
+    def _resolve(self, attempt: _Attempt, ledger: Ledger | None) -> None:
+        """Reply to a command of an ended series, or send it again. Without a ledger, its fate is unknown."""
+        if ledger is None or (fate := fate_in(ledger, attempt.number)) is Fate.UNKNOWN:
+            attempt.deliver(attempt.reply or TIMED_OUT)
+        elif fate is Fate.REPLY_KEPT:
+            attempt.deliver(ledger.replies[attempt.number])
+        elif fate is Fate.REPLY_DROPPED:
+            attempt.deliver(attempt.reply if attempt.has_result() else _NOT_KEPT)
+        else:
+            assert fate is Fate.NOT_RUN
+            if attempt.words[0] == WAIT:
+                attempt.deliver(ELSEWHERE)  # A blocked command then waits again at the current leader.
+            elif attempt.is_overtaken:
+                attempt.deliver(_OVERTAKEN)
+            else:
+                self._retry(attempt.job, refusal=attempt.reply if denies_effect(attempt.reply) else b"")
 
     def _close(self, series: _Series, *, since: float) -> Generator[Step, Any, Ledger | None]:
         """Return the ledger of a series, or None if no leader has closed it in time."""
@@ -351,7 +416,7 @@ class Retries:
             if not reply.startswith(b"-"):
                 ledger: Ledger = _decode_ledger(blobs_in(reply)[0])
                 return ledger
-            is_awaited = any(self._is_patient(attempt.job, since=since) for attempt in series.open.values())
+            is_awaited = any(self._may_retry_for_long(attempt.job, since=since) for attempt in series.open.values())
             if not is_awaited and self._turn.now >= since + self.patience_s():
                 return None
 
@@ -364,18 +429,5 @@ class Retries:
         return b""
 
     def _acknowledge_now(self, group: int) -> None:
+        """Send a command without an effect, whose ticket acknowledges the replies so far."""
         self._operations.lead([BARRIER, key_of_group(group)], None, lambda _: None, 2)
-
-
-def _outcome(attempt: _Attempt, ledger: Ledger | None) -> bytes:
-    """Return the reply to a command of a closed series, or nothing if the command has to be sent again."""
-    kept = None if ledger is None else ledger.replies.get(attempt.number)
-    if kept:
-        return kept
-    if ledger is None or kept is not None or attempt.number <= ledger.dropped:
-        if attempt.reply and not (kept is not None and blames_cluster(attempt.reply)):
-            return attempt.reply
-        return TIMED_OUT if kept is None else _NOT_KEPT
-    if attempt.words[0] == WAIT:
-        return ELSEWHERE
-    return _OVERTAKEN if attempt.is_overtaken else b""

@@ -5,12 +5,18 @@ While clients use MONITOR, each call in a script is an event too, so that undoin
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 Event = tuple[str, bytes]
 """What has happened, such as "del", and the key. Or CALLED, and the line for MONITOR."""
-Message = tuple[int, bytes, bytes]
-"""What a script or a transaction has published: the kind of channel, its name, and the text."""
 CALLED: Final = "called"
 USED: Final = "used"
 """The kind of event whose second item says how often a script has read and written each key (see `heat`)."""
+
+
+class Message(NamedTuple):
+    """What a script or a transaction has published. Ledgers store it, so the order of the fields is fixed."""
+
+    channel_kind: int
+    channel: bytes
+    text: bytes

@@ -19,7 +19,6 @@ from typing import Any, Final, Literal
 import msgspec
 
 from respkv.ids import NodeId
-from respkv.keyspace.events import Message
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL, Subscriber, Subscriptions
 from respkv.resp.glob import matches
 from respkv.resp.writer import bulk
@@ -30,6 +29,8 @@ from respkv.transport.turn import Turn
 BACKLOG_BYTES_MAX: Final = 32 << 20
 """While more bytes wait for a node, it gets no messages. The rest of its queue is kept free for data."""
 SHARED_BYTES_MIN: Final = 1024
+_Batch = list[tuple[int, bytes, bytes]]
+"""The messages of a turn for one node: the kind of channel, its name, and the text."""
 _decode: Final = codec.decoder(list[tuple[Literal[0, 2], bytes, bytes]])
 _WORDS: Final = {CHANNEL: bulk(b"message"), SHARD_CHANNEL: bulk(b"smessage")}
 _PATTERN_WORD: Final = bulk(b"pmessage")
@@ -47,7 +48,7 @@ class Messages:
         self._hears_of = hears_of
         self._subscriptions = subscriptions
         self._turn = turn
-        self._outgoing: dict[NodeId, list[Message]] = {}
+        self._outgoing: dict[NodeId, _Batch] = {}
         self.dropped_total = 0
         """Messages that did not fit into the queue of a link."""
 
@@ -119,7 +120,7 @@ class Messages:
             for node, messages in sorted(outgoing.items()):
                 self._send(node, messages)
 
-    def _send(self, node: NodeId, messages: list[Message]) -> None:
+    def _send(self, node: NodeId, messages: _Batch) -> None:
         lengths = [len(channel) + len(text) for _, channel, text in messages]
         for part in frames.parts(lengths, bytes_max=MESSAGE_BYTES_MAX):
             if self._turn.backlog.get(node, 0) <= BACKLOG_BYTES_MAX and self._turn.make_room(

@@ -87,8 +87,8 @@ def test_a_note_has_the_names_of_its_own_turn() -> None:
     sender = scene.node(scene.owner).change_streams
     scene.process(scene.home).kill()
     # Each turn writes a note, up to that of the write.
-    sender.must_note = True
-    scene.process(scene.owner).on_turn = lambda _: setattr(sender, "must_note", not sender.backlog.names_count())
+    sender.needs_checkpoint = True
+    scene.process(scene.owner).on_turn = lambda _: setattr(sender, "needs_checkpoint", not sender.backlog.names_count())
     scene.write(scene.keys[0])
     assert scene.news_after_outage(crashes=True) == {f"{scene.keys[0]} changed"}
 

@@ -1,19 +1,22 @@
-"""Run BLPOP, BLMOVE and the like, and LMPOP with keys of several leaders.
+"""Runs BLPOP, BLMOVE and the like, and LMPOP with keys of several leaders, on the client's node.
 
-In a linearizable database, a wait pops at once, because its reply survives the leader (see `engine.retries`). Elsewhere
-a lost reply would lose the element. So the wait only reserves the key, and this node then takes from it
-(`blocking.take_first`).
+This node sends a *wait* to the leader of each key. If the leader simply popped an element and replied, a lost reply
+would lose the element. So in an eventually consistent database a pop has two steps (`commands.pops`): the leader
+reserves the elements and sends them as an *offer*, and this node then *takes* them, which removes them from the key.
 
-Rule 1: A pop removes only elements that this node has already received (`commands.pops`). It delivers them if any try
-of the removal may have run. So a failover can duplicate an element, but not lose one.
-Rule 2: The take of BLMOVE is never repeated. If its reply is lost, the client gets the error.
-Rule 3: At a leader of a release before 0.9.0, waits pop at once, as they do for the clients of that release.
+Rule 1: A pop removes only elements that this node has already received. It delivers them if any try of the removal may
+have run. So a failover can duplicate an element, but not lose one.
+Rule 2: The take of BLMOVE is never repeated. If its reply is lost, the client gets the error, and the element is in one
+of the two lists.
+Rule 3: A pop has only one step in a linearizable database, where its reply survives the leader (`engine.retries`). So
+it has at a leader of a release before 0.9.0, which answers the two steps with `NOT_KNOWN`.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Generator
+from enum import Enum, auto
 from functools import partial
 from typing import Any, Final
 
@@ -43,6 +46,45 @@ from respkv.transport.steps import Lead, Pause, Result, Step, Steps
 from respkv.versions.records import LIST, SORTED_SET
 
 _ENDS: Final = {LIST: (b"LEFT", b"RIGHT"), SORTED_SET: (b"MIN", b"MAX")}
+_NO_COUNT: Final = 0
+"""The count of a command that has no such option, like BLPOP. It takes one element, and its reply is flat."""
+_WAIT_AGAIN: Final = NULL_2
+"""The result of a take that has removed nothing."""
+
+
+class _Method(Enum):
+    """How a blocking pop gets its elements."""
+
+    TWO_STEPS = auto()
+    """The leader offers them, and this node has them removed."""
+    ONE_STEP = auto()
+    """The leader runs the client's own command."""
+
+
+class _Removal(Enum):
+    """What the leader's answer says about the removal of offered elements."""
+
+    DONE = auto()
+    UNKNOWN = auto()
+    """It may have run. The client gets the elements, and the removal is repeated."""
+    GONE = auto()
+    """The elements are gone or the offer has ended, so the key is no longer reserved."""
+    FAILED = auto()
+    """An error, without an effect. As in the next two cases, the key may still be reserved."""
+    NOT_YET = auto()
+    """It has not run, and can be sent again."""
+    NEW_OFFER = auto()
+    """Other elements are at the end of the key by now. The answer offers those instead."""
+
+
+def _removal_in(answer: bytes) -> _Removal:
+    if answer == ONE:
+        return _Removal.DONE
+    if answer.startswith(b"-"):
+        return _Removal.UNKNOWN if may_have_effect(answer) else _Removal.FAILED
+    if answer in NOTHING:
+        return _Removal.GONE
+    return _Removal.NOT_YET if answer == AGAIN else _Removal.NEW_OFFER
 
 
 def parse_pop(words: list[bytes], first: bytes, last: bytes) -> tuple[list[bytes], bool, int]:
@@ -73,13 +115,13 @@ def block_on_move(request: Request, *, look: list[bytes], give: Callable[[bytes]
     source, destination = words[1:3]
     blocked, token = Blocked(request, parse_timeout(words[-1])), new_token(request)
     if home_of(source) == home_of(destination):
-        reply = NOT_KNOWN
         if has_safe_takes(request, [source]):
             take = partial(take_once, blocked, {source: [WITH_KEYS, *words]})
             end = FROM_LEFT if look[-1] == b"LEFT" else FROM_RIGHT
             reply = yield from take_first(request, blocked, [[source]], kind=LIST, take=take, end=end)
-        if reply == NOT_KNOWN:
-            _, reply = yield from blocked.find([blocked.new_wait({source: words}, LIST, token)])
+            if reply != NOT_KNOWN:
+                return reply
+        _, reply = yield from blocked.find([blocked.new_wait({source: words}, LIST, token)])
         return reply
     wait = blocked.new_wait({source: [*reserving(request, source, token, name=MOVE), *look]}, LIST, token)
     _, found = yield from blocked.find([wait])
@@ -99,8 +141,9 @@ def pop_across(request: Request, command: Command) -> Steps:
     if count_at:
         keys, is_last, count = parse_pop(words, *_ENDS[kind])
     else:
-        keys, is_last, count = words[1:-1], words[0].upper() in {b"BRPOP", b"BZPOPMAX"}, 0
+        keys, is_last, count = words[1:-1], words[0].upper() in {b"BRPOP", b"BZPOPMAX"}, _NO_COUNT
     seconds = parse_timeout(words[1] if count_at else words[-1]) if command.blocks else 0.0
+    # The keys may have different leaders, so each gets a copy of the command that names it alone.
     place = count_at + 1 if count_at else 1
     before, after = ([*words[:count_at], b"1"], words[place + len(keys) :]) if count_at else (words[:1], words[-1:])
     commands = {key: [*before, key, *after] for key in keys}
@@ -112,13 +155,14 @@ def pop_across(request: Request, command: Command) -> Steps:
                 break
         return bytes(reply)
     pop = _BlockingPop(request, Blocked(request, seconds), commands, kind=kind, is_last=is_last, count=count)
-    reply = (yield from pop.run(is_safe=True)) if has_safe_takes(request, keys) else NOT_KNOWN
-    if reply == NOT_KNOWN:
-        reply = yield from pop.run(is_safe=False)
-    # In a linearizable database others may have seen that the element was taken, so it stays taken.
+    method = _Method.TWO_STEPS if has_safe_takes(request, keys) else _Method.ONE_STEP
+    reply = yield from pop.run(method)
+    if method is _Method.TWO_STEPS and reply == NOT_KNOWN:
+        reply = yield from pop.run(_Method.ONE_STEP)
+    # Put back what was taken for a client that has left, unless others may have seen it gone in a linearizable read.
     is_taken = reply not in NOTHING and not reply.startswith(b"-")
     if is_taken and request.connection.has_left and not is_linearizable(keys[0]):
-        # Not in the name of the client, whose commands are refused if it is stale.
+        # This node pushes in its own name, because commands of a client that has left may be refused.
         given_back: Result[bytes] = Result()
         push = _giving_back(reply, prefix_of(keys[0]), kind=kind, is_last=is_last)
         request.context.operations.lead(push, request.quorum, given_back.set, 2)
@@ -128,33 +172,38 @@ def pop_across(request: Request, command: Command) -> Steps:
 
 
 class _BlockingPop:
-    """A pop that may wait. With `is_safe` it takes in two steps (rule 1), and otherwise it runs the client's words."""
+    """A pop that waits until one of its keys has an element."""
 
     def __init__(
         self, request: Request, blocked: Blocked, commands: Commands, *, kind: int, is_last: bool, count: int
     ) -> None:
         self._request, self._blocked, self._commands, self._kind = request, blocked, commands, kind
         self._options = [_ENDS[kind][is_last], b"%d" % count]
+        """The end and the count, as PEEK and POP take them."""
         self._end = b"" if count > 1 else FROM_RIGHT if is_last else FROM_LEFT
+        """The end at which an offer reserves one element. If it is empty, an offer reserves the whole key."""
 
-    def run(self, *, is_safe: bool) -> Steps:
+    def run(self, method: _Method) -> Steps:
+        """Return the client's reply. Keys of several leaders are first tried in their order, without waiting."""
         shares = shared_out(self._request, list(self._commands))
         if len(shares) > 1:
-            reply = yield from self._blocked.look(list(self._commands), self._kind, partial(self._try, is_safe=is_safe))
+            reply = yield from self._blocked.look(list(self._commands), self._kind, partial(self._try, method=method))
             if reply:
                 return reply
-        return (yield from self._wait(shares, is_safe=is_safe))
+        return (yield from self._wait(shares, method=method))
 
-    def _try(self, key: bytes, *, is_safe: bool) -> Steps:
-        return self._wait([[key]], is_safe=is_safe, until=-math.inf)
+    def _try(self, key: bytes, *, method: _Method) -> Steps:
+        return self._wait([[key]], method=method, until=-math.inf)
 
-    def _wait(self, shares: list[list[bytes]], *, is_safe: bool, until: float = math.inf) -> Steps:
+    def _wait(self, shares: list[list[bytes]], *, method: _Method, until: float = math.inf) -> Steps:
+        """Wait at the leaders, and pop. Each of the `shares` has the keys for one wait."""
         request, blocked, kind = self._request, self._blocked, self._kind
-        if is_safe:
+        if method is _Method.TWO_STEPS:
             return take_first(
                 request, blocked, shares, kind=kind, take=self._take, look=self._peeking, end=self._end, until=until
             )
         if len(shares) > 1:
+            # Several waits that popped by themselves could each take an element, so they only reserve their keys.
             take = partial(take_once, blocked, self._commands)
             return take_first(request, blocked, shares, kind=kind, take=take, end=self._end if kind == LIST else b"")
         return self._pop_at_once(shares[0], until=until)
@@ -169,23 +218,28 @@ class _BlockingPop:
         return [PEEK, key, token, *self._options]
 
     def _take(self, token: bytes, offer: bytes) -> Steps:
-        """Remove the elements of an offer, and return the client's reply, or nil if the client has to wait again."""
+        """Remove the elements of an offer, and return the client's reply or `_WAIT_AGAIN`."""
         request, blocked = self._request, self._blocked
         while True:
             key, elements, reply = blobs_in(offer)
             arguments = [key, token, *self._options, elements]
-            (outcome,) = yield Lead([[RELEASE, key, token, POP, *arguments]], request.resp)
-            if may_have_effect(outcome):
+            (answer,) = yield Lead([[RELEASE, key, token, POP, *arguments]], request.resp)
+            removal = _removal_in(answer)
+            if removal is _Removal.DONE:
+                return reply
+            if removal is _Removal.UNKNOWN:
                 yield from self._remove_again([RELEASE, key, token, POP_AGAIN, *arguments])
                 return reply
-            if outcome == ONE:
-                return reply
-            if outcome in NOTHING:
-                return NULL_2
-            if outcome.startswith(b"-") or blocked.is_gone or (outcome == AGAIN and blocked.is_over):
+            if removal is _Removal.GONE:
+                return _WAIT_AGAIN
+            if removal is _Removal.FAILED:
                 release(request, key, token)
-                return bytes(outcome) if outcome.startswith(b"-") and not is_late(outcome) else NULL_2
-            offer = offer if outcome == AGAIN else outcome
+                return _WAIT_AGAIN if is_late(answer) else bytes(answer)
+            if blocked.is_gone or (removal is _Removal.NOT_YET and blocked.is_over):
+                release(request, key, token)
+                return _WAIT_AGAIN
+            if removal is _Removal.NEW_OFFER:
+                offer = answer
 
     def _remove_again(self, words: list[bytes]) -> Generator[Step, Any, None]:
         """Repeat a removal whose outcome is unknown. If no leader confirms it, the elements are delivered twice."""

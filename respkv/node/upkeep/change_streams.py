@@ -2,18 +2,21 @@
 
 The promise to consumers: after any replica's copy of a matching key has changed, a later entry names the key, or says
 `rescan`. Each node listens to its store, keeps the names in a `backlog`, and sends them to the leader of the streams,
-whose `change_collector` appends them. Writes never wait for that.
+whose `change_collector` appends them. Writes never wait for that. A `rescan` tells consumers to read all keys again.
+
+The backlog has no file. From time to time, a *checkpoint* of it is written to the commit log (`BacklogNote`).
 
 Rule 1: Every replica reports, whatever has changed its copy. A consumer may have read the key from one that was behind.
 Rule 2: A node does not report the partitions that it is still copying. Their other replicas have reported those keys.
 But a replica that is rebuilt in place does report, because consumers may have read its outdated copies.
-Rule 3: The backlog survives a crash: it is the last note in the log, and the keys that were logged after that note. So
-a note is written at the end of a turn, when the store has published its changes.
-Rule 4: Each freeze is followed by a note, because it lets the earlier log be deleted.
-Rule 5: A flush or a new pattern causes a rescan. The note has the last of both, so a crash cannot hide them. A node
-without a note has lost its log, and takes every pattern for a new one.
+Rule 3: After a crash, the backlog is the last checkpoint plus the keys that were logged after it. So a checkpoint is
+written at the end of a turn, when the store has published its changes.
+Rule 4: A checkpoint follows whenever changed records are written to RocksDB (a freeze), because the earlier log is
+deleted then.
+Rule 5: A flush or a new pattern causes a rescan. The checkpoint has the last of both, so a crash cannot hide them. A
+node without a checkpoint has lost its log, and takes every pattern for a new one.
 Rule 6: A start from a copied directory causes a rescan, and so does `respkv recover`. Both can take back keys and
-entries that consumers have read, without any write. The note has the ring's epoch, so a crash cannot hide a recovery.
+entries that consumers have read, without any write. The checkpoint has the ring's epoch, which shows a recovery.
 """
 
 from __future__ import annotations
@@ -38,9 +41,9 @@ from respkv.storage.changes import Change
 from respkv.transport.steps import Pause, Step, Steps
 
 REPORT_BYTES_MAX: Final = 1 << 20
-NOTE_BYTES_MAX: Final = 8 << 20
+CHECKPOINT_BYTES_MAX: Final = 8 << 20
 """A node that crashes with a larger backlog causes a rescan. Both limits count names as the backlog does."""
-NOTE_INTERVAL_S: Final = 1.0
+CHECKPOINT_INTERVAL_S: Final = 1.0
 """After a crash, the names of about this time are reported again."""
 RETRY_S: Final = 0.25
 REPORT_TIMEOUTS: Final = 3
@@ -61,13 +64,23 @@ class _Watch:
         return name.startswith(self._prefix) and (self._is_prefix or matches(self.pattern, name))
 
 
+class _Outage:
+    """A time in which all reports fail, at least in part."""
+
+    def __init__(self, since: float) -> None:
+        self.since = since
+        self.last_error = ""
+        self.is_logged = False
+        """Set once it has lasted `LATE_S`. Only then is its end logged too."""
+
+
 class ChangeStreams:
     """A listener of the store, and the sender of its backlog."""
 
     def __init__(
         self, local: LocalNode, *, note: BacklogNote, logged_keys: list[bytes], has_served: Callable[[], bool]
     ) -> None:
-        """`note` is the last one in the log, and `logged_keys` were written after it.
+        """`note` is the last checkpoint in the log, and `logged_keys` were written after it.
 
         `has_served` tells whether clients may have read keys through this node since its start.
         """
@@ -77,19 +90,24 @@ class ChangeStreams:
         self.backlog.bytes_max = backlog_bytes_max(local.cluster.settings.maxmemory)
         self.is_on = False
         """Whether any database is watched."""
-        self.must_note = False
+        self.needs_checkpoint = False
+        """Whether this turn has to end with a checkpoint. Only `take_checkpoint` clears it."""
         self._patterns, self._flush_stamps = note.patterns, note.flush_stamps
+        """The pattern and the last flush of each watched database. The rescans for them are queued or reported."""
         self._flush_stamps_at_start = flush_stamps_in(local.cluster.config)
         self._watches = _watches_of(note.patterns)
+        """`_patterns`, prepared for matching and indexed by database."""
         self._was_holder = local.me in local.cluster.ring.holders
         self._epoch = note.epoch or local.cluster.ring.epoch
-        self._has_counted = self._was_holder and bool(note.patterns)
-        """Whether this directory may have answered reads while a stream was on."""
+        """Whether this node held partitions, and the ring's epoch, at the last `follow_config`."""
+        self._may_have_been_read = self._was_holder and bool(note.patterns)
+        """Whether this directory may have answered reads while a stream was on. It never becomes False again."""
         self._is_sending = False
-        self._note_at = 0.0
-        self._failing_since: float | None = None
-        self._error = ""
-        self._has_warned = False
+        """Whether `_send` runs. There is at most one, so at most one report is in flight."""
+        self._checkpoint_at = 0.0
+        """The first successful report after this time is followed by a checkpoint."""
+        self._outage: _Outage | None = None
+        """None if the last report has succeeded."""
         self._reported_total = 0
         self._restore(note.changes, logged_keys)
 
@@ -104,6 +122,7 @@ class ChangeStreams:
             self._add(key, now)
 
     def follow_config(self) -> None:
+        """Follow a change of the settings or the ring, and queue the rescans that it needs."""
         local, settings = self._local, self._local.cluster.settings
         self.backlog.bytes_max = backlog_bytes_max(settings.maxmemory)
         # Until it has the shared config, a node only knows the directives of its own file.
@@ -116,19 +135,20 @@ class ChangeStreams:
                 elif self._needs_rescan(database, patterns[database], stamps.get(database)):
                     self.backlog.rescan(database, local.turn.now)
             self._patterns, self._flush_stamps, self._watches = patterns, stamps, _watches_of(patterns)
-            self.must_note = True
+            self.needs_checkpoint = True
         if self._has_recovered():
             self._rescan_all()
         if self._epoch != local.cluster.ring.epoch:
-            self._epoch, self.must_note = local.cluster.ring.epoch, self.must_note or bool(patterns)
+            self._epoch, self.needs_checkpoint = local.cluster.ring.epoch, self.needs_checkpoint or bool(patterns)
         self._was_holder = local.me in local.cluster.ring.holders
-        self._has_counted = self._has_counted or (self._has_served() and not local.replica.rebuilding)
+        self._may_have_been_read = self._may_have_been_read or (self._has_served() and not local.replica.rebuilding)
         if bool(patterns) != self.is_on:
             self.is_on = bool(patterns)
             (local.store.feed.add if patterns else local.store.feed.remove)(self)
         self._start()
 
     def _has_recovered(self) -> bool:
+        """Return whether `respkv recover` has replaced the ring. Only that makes the epoch leap."""
         return self._was_holder and self._local.cluster.ring.epoch >= self._epoch + RECOVERY_LEAP
 
     def note_copy(self) -> None:
@@ -139,10 +159,10 @@ class ChangeStreams:
     def _rescan_all(self) -> None:
         for database in self._patterns:
             self.backlog.rescan(database, self._local.turn.now)
-            self.must_note = True
+            self.needs_checkpoint = True
 
     def _needs_rescan(self, database: int, pattern: bytes, flush_stamp: bytes | None) -> bool:
-        """Apply rule 5. A node that is only joining has nothing to report."""
+        """Return whether a database was flushed, or has a new pattern while this node already held partitions."""
         if pattern != self._patterns.get(database):
             return self._was_holder
         noted = self._flush_stamps.get(database)
@@ -162,9 +182,9 @@ class ChangeStreams:
         self._start()
 
     def _reports(self, route: Route) -> bool:
-        """Apply rule 2."""
-        self._has_counted = self._has_counted or route.local_confirms
-        return route.local_confirms or (self._has_counted and self._local.me in route.primary_set)
+        """Return whether consumers can read this node's copy of a partition, or could before its rebuild began."""
+        self._may_have_been_read = self._may_have_been_read or route.local_confirms
+        return route.local_confirms or (self._may_have_been_read and self._local.me in route.primary_set)
 
     def on_flush(self, flush_stamps: dict[range, bytes]) -> None:
         """Do nothing, because `follow_config` sees each flush."""
@@ -194,7 +214,7 @@ class ChangeStreams:
             self.backlog.rescan(database, now)
         for name in changes.names.get(database, ()):
             self.backlog.add(database, name, now)
-        self.must_note = True
+        self.needs_checkpoint = True
         self._start()
         return True
 
@@ -202,18 +222,19 @@ class ChangeStreams:
         """Return whether this node has changes to report, but no partitions, so that it may never start again."""
         return self._is_sending and self._local.me not in self._local.cluster.ring.holders
 
-    # --- notes
+    # --- checkpoints
 
     def note_freeze(self) -> None:
-        self.must_note = self.must_note or self.is_on  # Rule 4.
+        """Ask for a checkpoint, because the part of the log that has the last one will be deleted."""
+        self.needs_checkpoint = self.needs_checkpoint or self.is_on
 
-    def take_note(self) -> tuple[int, bytes]:
-        """Return the last record of this turn's log. Call it if `must_note` is set (rule 3)."""
+    def take_checkpoint(self) -> tuple[int, bytes]:
+        """Return a checkpoint for the log. It must be the last record of its turn."""
         store = self._local.store
         if store.feed.has_notes():
             store.publish_changes()
-        self.must_note, self._note_at = False, self._local.turn.now + NOTE_INTERVAL_S
-        changes = self.backlog.summary(NOTE_BYTES_MAX)
+        self.needs_checkpoint, self._checkpoint_at = False, self._local.turn.now + CHECKPOINT_INTERVAL_S
+        changes = self.backlog.summary(CHECKPOINT_BYTES_MAX)
         return backlog_note(BacklogNote(changes, self._patterns, self._flush_stamps, self._epoch))
 
     # --- sending
@@ -260,23 +281,23 @@ class ChangeStreams:
         return dict.fromkeys(databases, error)
 
     def _end_report(self, errors: dict[int, str]) -> None:
+        """Drop the reported changes from the backlog, except those of databases with `errors`."""
         turn, backlog, sent = self._local.turn, self.backlog, self.backlog.sent or Changes()
         backlog.end_report(failed=[each for each in errors if each in self._patterns])
         self._reported_total += sum([len(names) for each, names in sent.names.items() if each not in errors])
         if not errors:
-            if self._has_warned:
+            if self._outage is not None and self._outage.is_logged:
                 turn.events.append(("notice", "the change streams take this node's reports again"))
-            self._failing_since, self._error, self._has_warned = None, "", False
-            # Without a note, the next start would repeat the rescan, and all names since the last one.
-            is_due = turn.now >= self._note_at and backlog.size_bytes <= REPORT_BYTES_MAX
-            self.must_note = self.must_note or is_due or bool(sent.rescans)
+            self._outage = None
+            # Without a checkpoint, the next start would repeat the rescan, and all names since the last one.
+            is_due = turn.now >= self._checkpoint_at and backlog.size_bytes <= REPORT_BYTES_MAX
+            self.needs_checkpoint = self.needs_checkpoint or is_due or bool(sent.rescans)
             return
-        self._error = f"db{min(errors)}: {errors[min(errors)]}"
-        if self._failing_since is None:
-            self._failing_since = turn.now
-        if self.stalled_s() >= LATE_S and not self._has_warned:
-            self._has_warned = True
-            said = f"cannot report to the change streams ({self._error}). This node keeps the names, and tries again"
+        outage = self._outage = self._outage or _Outage(turn.now)
+        error = outage.last_error = f"db{min(errors)}: {errors[min(errors)]}"
+        if self.stalled_s() >= LATE_S and not outage.is_logged:
+            outage.is_logged = True
+            said = f"cannot report to the change streams ({error}). This node keeps the names, and tries again"
             turn.events.append(("warning", said))
 
     # --- for operators
@@ -284,7 +305,7 @@ class ChangeStreams:
     def stalled_s(self) -> float:
         """Return for how long reports have been failing."""
         has_work = self.backlog.is_waiting() or self.backlog.sent is not None
-        return self._local.turn.now - self._failing_since if self._failing_since is not None and has_work else 0.0
+        return self._local.turn.now - self._outage.since if self._outage is not None and has_work else 0.0
 
     # INFO change_stream_database: The database that holds the change streams.
     # INFO change_stream_keys: The names of the configured change streams, separated by commas.
@@ -298,6 +319,7 @@ class ChangeStreams:
     def figures(self) -> dict[str, int | str]:
         """Return the fields for INFO."""
         backlog = self.backlog
+        error = self._outage.last_error if self._outage is not None and self.stalled_s() else ""
         return {
             "change_stream_database": self._local.cluster.settings.change_stream_database,
             "change_stream_keys": ",".join([stream_key(each).decode() for each in self._patterns]),
@@ -305,7 +327,7 @@ class ChangeStreams:
             "change_stream_backlog_bytes": backlog.size_bytes,
             "change_stream_backlog_age_ms": round(1000 * backlog.age_s(self._local.turn.now)),
             "change_stream_stalled_ms": round(1000 * self.stalled_s()),
-            "change_stream_last_error": " ".join(self._error.split()) if self.stalled_s() else "",
+            "change_stream_last_error": " ".join(error.split()),
             "change_stream_reported_names": self._reported_total,
             "change_stream_rescans": backlog.rescans_total,
         }

@@ -10,7 +10,7 @@ from respkv.moments.notes import BacklogNote, Changes, backlog_note
 from respkv.node.node import Node
 from respkv.node.upkeep.backlog import Backlog
 from respkv.node.upkeep.change_collector import _Window
-from respkv.node.upkeep.change_streams import NOTE_BYTES_MAX, ChangeStreams
+from respkv.node.upkeep.change_streams import CHECKPOINT_BYTES_MAX, ChangeStreams
 from respkv.storage.changes import Change
 from tests.simulation.bug import Patch, bug
 
@@ -81,17 +81,17 @@ def no_note() -> list[Patch]:
 @bug("note lacks its own turn")
 def early_note() -> list[Patch]:
     """The note at the end of a turn has the backlog of its beginning."""
-    turn, take_note, early = Node.turn, ChangeStreams.take_note, dict[ChangeStreams, Changes]()
+    turn, take_checkpoint, early = Node.turn, ChangeStreams.take_checkpoint, dict[ChangeStreams, Changes]()
 
     def remembering(self: Node, *arguments: Any) -> Any:
-        early[self.change_streams] = self.change_streams.backlog.summary(NOTE_BYTES_MAX)
+        early[self.change_streams] = self.change_streams.backlog.summary(CHECKPOINT_BYTES_MAX)
         return turn(self, *arguments)
 
     def outdated(self: ChangeStreams) -> tuple[int, bytes]:
-        take_note(self)
+        take_checkpoint(self)
         return backlog_note(BacklogNote(early[self], self._patterns, self._flush_stamps))
 
-    return [(Node, "turn", remembering), (ChangeStreams, "take_note", outdated)]
+    return [(Node, "turn", remembering), (ChangeStreams, "take_checkpoint", outdated)]
 
 
 @bug("full backlog drops names")

@@ -9,7 +9,7 @@ from respkv.consensus.ledgers import Ledgers, Numbered
 from respkv.engine import retries
 from respkv.engine.client import Pipeline
 from respkv.engine.plans import blocking, pops
-from respkv.engine.retries import Retries, _Attempt, _Series
+from respkv.engine.retries import Retries, _Attempt, _Series, _State
 from respkv.leader.blocked import BlockedCommands
 from respkv.leader.internal_names import CLOSE
 from respkv.leader.reservations import Reservations
@@ -130,7 +130,7 @@ def next_series_begins_early() -> list[Patch]:
     series_of = Retries._series_of
 
     def open_series_of(self, group):
-        if series_of(self, group).held is not None:
+        if series_of(self, group).state is _State.CLOSING:
             del self._series[group]
         return series_of(self, group)
 
@@ -142,7 +142,11 @@ def reply_counts_while_its_series_closes() -> list[Patch]:
     on_reply = Retries.on_reply
 
     def on_any_reply(self, attempt):
-        if attempt.series.held is not None and attempt.number in attempt.series.open and attempt.reply[:1] != b"-":
+        if (
+            attempt.series.state is _State.CLOSING
+            and attempt.number in attempt.series.open
+            and attempt.reply[:1] != b"-"
+        ):
             attempt.series.remove(attempt)
             attempt.deliver(attempt.reply)
         else:
