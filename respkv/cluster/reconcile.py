@@ -166,7 +166,7 @@ def _deltas(behind: Sequence[tuple[Member, int]]) -> list[Delta]:
 
 
 def _take(member: Member, delta: Delta) -> None:
-    assert delta.generation == member.generation  # Rule 1.
+    assert delta.generation == member.generation  # Versions of different generations cannot be compared.
     if delta.since > member.state_version:
         return  # Values in between are missing. They will be requested.
     if delta.location is not None:

@@ -38,7 +38,8 @@ def reserved_among(node: RedisNode, keys: Iterable[bytes], *, database: int | No
     if (configured := _configured(node)) is not None:
         return {name for name in names if (number, name) in configured}
     selected = node.in_database(number)
-    return {name for name in names if ends_with_changes(selected, name)}  # Rule 3.
+    # Without the configuration, only its last entry shows that a stream is a change stream.
+    return {name for name in names if ends_with_changes(selected, name)}
 
 
 def streams_among(node: RedisNode, keys: Iterable[bytes] = NAMES, *, database: int | None = None) -> set[bytes]:

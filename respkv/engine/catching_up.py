@@ -218,7 +218,7 @@ class CatchingUp:
             for job in waits.after_deputy(jobs):
                 job.last = deputy
                 job.finish()
-        assert all(queue.batch is batch for queue in batch.queues)  # Rule 1.
+        assert all(queue.batch is batch for queue in batch.queues)  # The partitions have run nothing else meanwhile.
         executor.go_on(batch)
         if postponed:
             yield Pause(self._turn.now + PATIENCE_S)

@@ -36,7 +36,8 @@ def is_crowded(ring: Ring, region: str, machines: Machines) -> bool:
         place: Candidate(each.zone, each.weight or 1, machines.get(each.node, each.node))
         for place, each in holders.items()
     }
-    if not nodes or any(each.weight and each.node not in machines for each in holders.values()):  # Rule 2.
+    # A member on an unknown machine could share any of them.
+    if not nodes or any(each.weight and each.node not in machines for each in holders.values()):
         return False
     limit = find_machine_limit(list(nodes.values()), max(map(len, sets)))
     return bool(limit) and any(_most(nodes[place].site for place in replicas) > limit for replicas in sets)

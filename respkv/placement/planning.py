@@ -62,7 +62,8 @@ def plan_sets(
     parts = []
     for region in ring.regions:
         if region in counts:
-            separates = mends or not is_crowded(ring, region, machines)  # Rule 3.
+            # Separating replicas that already share a machine can copy much data, so only an operator starts it.
+            separates = mends or not is_crowded(ring, region, machines)
             parts.append((yield from _plan_region(ring, region, counts[region], machines, mends=separates)))
     return joined_sets(parts)
 

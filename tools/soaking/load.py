@@ -196,7 +196,7 @@ class Client:
         return Operation(commands, after_error=partial(self._replace, key))
 
     def _replace(self, key: Key) -> None:
-        """Follow rule 1."""
+        """Delete a key and use a new name, because a failed write may still take effect."""
         self.abandoned_count += 1
         self._delete(key.kind.delete(key.name))
         key.generation += 1

@@ -279,7 +279,7 @@ class Group:
                 found.append((entry_id, fields))
         if has_marks or found:
             if last_id == self.stream.last_id() and self.stream.state().removed_count and not self._has_marks():
-                # Rule 5. Late entries may have been removed unread, and releases before 0.8.0 stored too low a count.
+                # Late entries may have been removed unread, and releases before 0.8.0 stored too low a count.
                 read_count = self.stream.added_count()
             self._move(last_id, self._checked(read_count, last_id))
         if is_pending:

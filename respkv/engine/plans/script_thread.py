@@ -252,7 +252,7 @@ class _LongScript:
 
     def write_back(self, run: _Run) -> Generator[Step, Any, bool]:
         """Write what the script has changed, unless others have changed its keys. Returns whether that is done."""
-        assert run.ended.is_set  # Rule 1.
+        assert run.ended.is_set  # The writes of a running script must stay invisible.
         assert not run.is_killed
         self._last = None  # Its changes can be taken once only.
         keys, db = self.keys, run.keyspace

@@ -102,7 +102,8 @@ class Mix:
         if waits_count < WAITS_MIN or waits_count * COMMANDS_PER_WAIT_MAX < len(self._lines):
             return False
         count = len(dispatcher.coordinator.load_queue.pieces([line[1] for line in self._lines])[0])
-        count -= self._entries[count - 1].is_write  # Rule 4.
+        # A last SET stays out of the mix, so that a following WAIT can count its replicas.
+        count -= self._entries[count - 1].is_write
         self.commands, self.replies = commands[:count], [b""] * count
         return count > 0 and routes.routes[store.partition(self._lines[0][1])].quorum.n > 1
 

@@ -169,7 +169,7 @@ class Founding:
         return Member(self._me.node, self._me.zone, region=self._cluster.settings.region or DEFAULT_REGION)
 
     def _found(self, members: Sequence[Member], other_formats: Sequence[int], machines: Machines) -> None:
-        assert self._me.node == min(member.node for member in members)  # Rule 3.
+        assert self._me.node == min(member.node for member in members)  # Only one node may create the cluster.
         cluster = self._cluster
         number = max(min([self.newest_format, *other_formats]), formats.BASE)
         if not formats.REGIONS.is_in(number):

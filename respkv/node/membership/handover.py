@@ -150,7 +150,7 @@ class Handover:
         return b""
 
     def _pass_to_former_leader(self, job: Job) -> None:
-        assert not _reserves(job)  # Rule 2.
+        assert not _reserves(job)  # A new reservation would keep the handover from ending.
         table = self._coordinator.table
         able = [
             node for node in table.ring.placements[job.partition].counting if node != self._me and node in table.usable

@@ -80,7 +80,7 @@ class ChangeCollector:
         local, settings = self._local, self._local.cluster.settings
         yield Pause(local.turn.now + WINDOW_S)
         if self._window is window:
-            self._window = None  # Rule 2.
+            self._window = None  # Later reports need a new entry, because consumers may have read this one.
         home, limit = settings.change_stream_database, b"%d" % settings.change_stream_size
         places = [place for place, names in window.fields.items() if names]
         commands = [
@@ -98,7 +98,8 @@ class ChangeCollector:
         }
         for request, changes in window.requests:
             failed = errors
-            if errors and request.source not in local.cluster.ring.holders:  # Rule 3.
+            # A node that has left may never retry, so this one takes over its names.
+            if errors and request.source not in local.cluster.ring.holders:
                 failed = {each: error for each, error in errors.items() if not self._adopt(changes, each)}
             request.answer(REPORT.encode_answer(failed))
         return OK

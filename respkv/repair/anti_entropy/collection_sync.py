@@ -187,7 +187,7 @@ def _sync(
     source: _Peer, key: bytes, *, gives: bool, may_lack_data: bool, lets_take: bool
 ) -> Generator[Any, Any, bool | None]:
     """Return whether both copies are equal. With `lets_take`, None means that the peer should pull what it lacks."""
-    assert (source.node, key) in source.local.syncing  # Rule 2.
+    assert (source.node, key) in source.local.syncing  # A second sync would replace the peer's copy for this one.
     local = source.local
     for _ in range(ATTEMPTS):
         with ExitStack() as stack:

@@ -331,7 +331,7 @@ class AntiEntropy:
     # --- one exchange
 
     def _start(self, peer: NodeId, partition: int | None, *, is_requested: bool) -> None:
-        assert self._exchange is None  # Rule 3.
+        assert self._exchange is None
         pair = self._pairs[peer]
         exchange = self._exchange = Exchange(self._local, peer, backoff=pair.backoff, only=partition)
         self._is_requested = is_requested

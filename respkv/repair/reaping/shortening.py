@@ -243,7 +243,7 @@ class Shortening:
 
     def _fold(self, key: bytes, places: list[Place], basis: FoldBasis, folded: dict[bytes, int]) -> bytes:
         """Return the delta of a fold, or b"". `folded` has the stamp of the last fold of each key in this pass."""
-        assert key in self._folding  # Rule 5.
+        assert key in self._folding  # No other node may shorten the key meanwhile.
         store, upgrades = self._local.store, self._local.upgrades
         collection = store.open(store.partition(key), key)
         if not upgrades.has(formats.FOLDS):

@@ -95,7 +95,7 @@ class RingChanges:
         return math.inf if self._is_proposing else self._look_at
 
     def tick(self) -> None:
-        assert not self._is_proposing  # Rule 1.
+        assert not self._is_proposing
         local, ring = self._local, self._local.cluster.ring
         now = local.turn.now
         self._look_at = now + LOOK_S
@@ -198,7 +198,7 @@ class RingChanges:
 
     def _plan(self, ring: Ring) -> Steps:
         """Work out the next replica sets in small steps, and begin to move partitions."""
-        assert not ring.stage  # Rule 1.
+        assert not ring.stage  # The ring has one change at a time.
         counts = next_counts(ring, self._local.cluster.settings.replication_factor)
         machines = machines_of(self._local.membership, ring.places)
         sets = yield from next_sets(ring, counts, self._local.turn, machines)

@@ -139,8 +139,9 @@ class Downtime:
         }
 
     def _mark_next(self) -> None:
-        assert self._local.live.has_majority()  # Rule 1.
-        assert min(self._local.live.usable()) == self._local.me  # Rule 2.
+        assert self._local.live.has_majority()  # A minority may itself be the part that is cut off.
+        # Two deciding nodes could mark all replicas that have some write.
+        assert min(self._local.live.usable()) == self._local.me
         limit, marked = self._local.cluster.settings.max_downtime, marked_nodes(self._local.cluster.config)
         for member, seconds in sorted(self._unreachable_s.items()):
             if limit and seconds > limit and member not in marked and not self._rebuild.objection(member):

@@ -176,7 +176,7 @@ class LowestQuorums:
         self._see(in_force)
         if in_force > self._lowest[local.me] and self._is_compared():
             self._lowest[local.me] = in_force
-        assert self._lowest[local.me] <= self._in_force  # Rule 2.
+        assert self._lowest[local.me] <= self._in_force
         self._tell()
 
     def _listen(self) -> list[int]:
