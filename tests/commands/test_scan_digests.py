@@ -10,7 +10,7 @@ import pytest
 from respkv import formats
 from respkv.cluster.published import STARTUP_SCAN
 from respkv.cluster.upgrades import Upgrades
-from respkv.commands.keys.listings import Gleaned, GleanRequest, KeysAnswer, agreed_start
+from respkv.commands.keys.listings import DigestedPartitions, KeysAnswer, PartitionsRequest, agreed_start
 from respkv.transport import frames
 from respkv.versions import records
 from tests.support.harness import Connection
@@ -100,9 +100,9 @@ def test_a_large_partition_among_small_ones_is_read_in_pieces() -> None:
 
 def test_a_joined_piece_ends_at_the_limit_at_a_missing_answer_or_at_a_difference() -> None:
     def joined(digests: list[int], limit: int = 100) -> tuple[KeysAnswer | None, bool]:
-        asked = GleanRequest(1, [2, 3, 5], limit, None, 0, [])
-        named = Gleaned([2, 2, 2], [7, 8, 9], {2: [b"a"], 5: [b"b"]})
-        other = Gleaned([2] * len(digests), digests, {})
+        asked = PartitionsRequest(1, [2, 3, 5], limit, None, 0, [])
+        named = DigestedPartitions([2, 2, 2], [7, 8, 9], {2: [b"a"], 5: [b"b"]})
+        other = DigestedPartitions([2] * len(digests), digests, {})
         return agreed_start([2, 3, 5], [(asked, named), (asked, other)], limit=limit)
 
     assert joined([7, 8, 9]) == (KeysAnswer(5, None, 6, [b"a", b"b"]), False)

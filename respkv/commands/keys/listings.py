@@ -1,16 +1,22 @@
 """What replicas answer about the keys of a partition, and how the answers of a read quorum are merged. Pure.
 
 Commands such as SCAN and KEYS ask several replicas, because one replica alone may miss a key or still have a deleted
-one. This file has their requests and answers.
+one. This file has their requests and answers. These RPCs list keys:
+
+`DIGEST_SPAN`        one digest for consecutive partitions that have the same readers
+`DIGEST_PARTITIONS`  a digest for each of many small partitions, which are read whole
+`DIGEST_PIECES`      a digest for a piece of each partition, from any position on
+`LIST_VERSIONS`      every key with its version, including tombstones, for when the digests differ
+`LIST_LIVE_KEYS`     only the names of existing keys, for nodes of release 0.1.0
 
 Rule 1: a replica lists deleted and expired keys as well, because another one may still have their values.
 Rule 2: values are not sent. The identities of two copies nearly always show which one is newer. If they do not, the key
 is disputed, and has to be read like any other.
-Rule 3: nearly always the replicas agree. So at first only one of them sends names, and all send digests ("sift").
-Rule 4: if a range of partitions has the same readers, each answers once for the whole range ("skim", "tally"). The
+Rule 3: nearly always the replicas agree. So at first only one of them sends names, and all send digests.
+Rule 4: if a range of partitions has the same readers, each answers once for the whole range. The
 partitions are asked one by one only if these answers differ, or if a reader does not know the RPC.
-Rule 5: small partitions with different readers are asked for together, and their digests are compared as whole lists
-("glean"). If these differ, rule 3 applies.
+Rule 5: small partitions with different readers are asked for together, and their digests are compared as whole lists.
+If these differ, the partitions are asked piece by piece.
 """
 
 from __future__ import annotations
@@ -31,8 +37,8 @@ from respkv.versions.records import is_collection, is_plain, newest_stamp_of
 
 PIECE_ROWS_MAX = 500
 """The most rows that a node looks at in one round."""
-SKIMMED_ROWS_MAX = 2500
-"""The same for "skim" and "glean", if all rows are in memory."""
+SPAN_ROWS_MAX = 2500
+"""The same for `DIGEST_SPAN` and `DIGEST_PARTITIONS`, if all rows are in memory."""
 WINDOW_MAX: Final = 256
 """The most partitions to ask for one by one in a round, or to read from disk."""
 PIECE_BYTES_MAX = 256 * 1024
@@ -42,8 +48,8 @@ RANDOM_ROWS = 16
 COUNT_DIGITS_MAX = 18
 
 
-class ScanRequest(msgspec.Struct, array_like=True):
-    """The RPC "scan", which returns the keys that exist on a node. Nodes of earlier releases have only this one."""
+class LiveKeysRequest(msgspec.Struct, array_like=True):
+    """Asks for the keys that exist on a node."""
 
     positions: list[tuple[int, int]]
     """(partition, first hash)"""
@@ -63,8 +69,8 @@ class Role(msgspec.Struct, array_like=True):
     """The partitions for which it is asked as a fallback. It has to hold all others."""
 
 
-class ListRequest(msgspec.Struct, array_like=True):
-    """The call "list", which returns a `Listing` for each partition as far as the limit allows."""
+class VersionsRequest(msgspec.Struct, array_like=True):
+    """Asks for a `Listing` for each partition as far as the limit allows."""
 
     role: Role
     positions: list[tuple[int, int]]
@@ -72,8 +78,8 @@ class ListRequest(msgspec.Struct, array_like=True):
     pattern: bytes | None
 
 
-class SiftRequest(msgspec.Struct, array_like=True):
-    """The RPC "sift", which returns a `Sifted` for each partition as far as the limit allows."""
+class PiecesRequest(msgspec.Struct, array_like=True):
+    """Asks for a `DigestedPiece` for each partition as far as the limit allows."""
 
     role: Role
     positions: list[tuple[int, int]]
@@ -93,8 +99,8 @@ class Span(msgspec.Struct, array_like=True):
     end: int
 
 
-class SkimRequest(msgspec.Struct, array_like=True):
-    """The RPC "skim", which returns one `Sifted` for consecutive partitions, as far as the limit allows.
+class SpanRequest(msgspec.Struct, array_like=True):
+    """Asks for one `DigestedPiece` for consecutive partitions, as far as the limit allows.
 
     The `partition` of the answer is the last one that was looked at.
     """
@@ -108,8 +114,8 @@ class SkimRequest(msgspec.Struct, array_like=True):
     """Whether the caller wants the names from this node."""
 
 
-class GleanRequest(msgspec.Struct, array_like=True):
-    """The RPC "glean", which reads whole partitions from memory. The node that is asked has to hold them all."""
+class PartitionsRequest(msgspec.Struct, array_like=True):
+    """Asks for whole partitions that are in memory. The node that is asked has to hold them all."""
 
     epoch: int
     """The epoch of the caller's ring."""
@@ -121,8 +127,8 @@ class GleanRequest(msgspec.Struct, array_like=True):
     """The partitions of which the caller wants the names from this node."""
 
 
-class Gleaned(msgspec.Struct, array_like=True):
-    """The fields of `Sifted` for the first partitions of a `GleanRequest`.
+class DigestedPartitions(msgspec.Struct, array_like=True):
+    """The fields of `DigestedPiece` for the first partitions of a `PartitionsRequest`.
 
     The lists end at the limit, or before a partition that is too large or not in memory.
     """
@@ -180,7 +186,7 @@ class Listing(KeysAnswer, array_like=True):
     """The type that clients see of each key, or 0 if they see none."""
 
 
-class Sifted(KeysAnswer, array_like=True):
+class DigestedPiece(KeysAnswer, array_like=True):
     """A piece with the existing keys of the wanted type, or without keys if another node names them."""
 
     digest: int
@@ -197,20 +203,20 @@ def _decode_sum(answer: bytes) -> int:
     return int(answer)
 
 
-SIFT: Final = RpcMethod("sift", argument=packed(SiftRequest), answer=packed(list[Sifted]))
-SKIM: Final = RpcMethod("skim", argument=packed(SkimRequest), answer=packed(Sifted))
-GLEAN: Final = RpcMethod("glean", argument=packed(GleanRequest), answer=packed(Gleaned))
+DIGEST_PIECES: Final = RpcMethod("sift", argument=packed(PiecesRequest), answer=packed(list[DigestedPiece]))
+DIGEST_SPAN: Final = RpcMethod("skim", argument=packed(SpanRequest), answer=packed(DigestedPiece))
+DIGEST_PARTITIONS: Final = RpcMethod("glean", argument=packed(PartitionsRequest), answer=packed(DigestedPartitions))
 TALLY: Final = RpcMethod("tally", argument=packed(Span), answer=packed(Tally))
-LIST: Final = RpcMethod("list", argument=packed(ListRequest), answer=packed(list[Listing]))
+LIST_VERSIONS: Final = RpcMethod("list", argument=packed(VersionsRequest), answer=packed(list[Listing]))
 COUNT: Final = RpcMethod("census", argument=packed(CountRequest), answer=packed(PartitionCount))
 # Nodes of release 0.1.0 know only these:
-SCAN: Final = RpcMethod("scan", argument=packed(ScanRequest), answer=packed(list[KeysAnswer]))
+LIST_LIVE_KEYS: Final = RpcMethod("scan", argument=packed(LiveKeysRequest), answer=packed(list[KeysAnswer]))
 SUM: Final = RpcMethod("count", argument=packed(list[int]), answer=Codec(encode=_encode_sum, decode=_decode_sum))
 RANDOM: Final = RpcMethod("random", argument=packed(list[int]), answer=packed(list[bytes]))
 
 
 def agreed_start(
-    window: Sequence[int], answers: Sequence[tuple[GleanRequest, Gleaned]], *, limit: int
+    window: Sequence[int], answers: Sequence[tuple[PartitionsRequest, DigestedPartitions]], *, limit: int
 ) -> tuple[KeysAnswer | None, bool]:
     """Join the first partitions of a sorted window, as far as all their readers have answered and agree.
 

@@ -61,7 +61,7 @@ class Page:
             rows = min(expected, rows_max - self._looked_at)
             if rows <= 0:
                 break
-            if (yield from self._skim(rows)):
+            if (yield from self._list_at_once(rows)):
                 continue
             rows = min(rows, PIECE_ROWS_MAX)
             window = self._window(rows, window_min)
@@ -71,14 +71,14 @@ class Page:
             self._take(pieces, self._looked_at + rows)
             window_min = max(2 * window_min, WINDOW_MIN) if window_min < WINDOW_MAX else WINDOW_MAX
 
-    def _skim(self, rows: int) -> Generator[Step, Any, bool]:
+    def _list_at_once(self, rows: int) -> Generator[Step, Any, bool]:
         """Try to read on with one piece for many partitions. Returns whether that worked."""
         ring, partition = self._walk.context.cluster.ring, self._partitions[self._index]
         if ring.linearizable:
             if ring.group_of(partition) != ring.group_of(self._partitions[-1]):
                 return False
             yield from self._enter_groups({partition: self._first_hash})
-        piece = yield from self._walk.skim(
+        piece = yield from self._walk.list_at_once(
             self._partitions, partition=partition, first_hash=self._first_hash, limit=rows
         )
         if piece is None:

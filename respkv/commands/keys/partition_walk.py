@@ -23,19 +23,19 @@ from respkv.cluster.published import FORMAT, STARTUP_SCAN
 from respkv.commands.keys import listings
 from respkv.commands.keys.listings import (
     PIECE_ROWS_MAX,
-    SKIMMED_ROWS_MAX,
+    SPAN_ROWS_MAX,
     WINDOW_MAX,
-    Gleaned,
-    GleanRequest,
+    DigestedPartitions,
+    DigestedPiece,
     KeysAnswer,
     Listing,
-    ListRequest,
+    LiveKeysRequest,
+    PartitionsRequest,
+    PiecesRequest,
     Role,
-    ScanRequest,
-    Sifted,
-    SiftRequest,
-    SkimRequest,
     Span,
+    SpanRequest,
+    VersionsRequest,
 )
 from respkv.commands.shared.ports import slot_masters
 from respkv.coordinator.routes import Route
@@ -53,7 +53,7 @@ from respkv.versions.records import is_well_formed
 
 FAILURES_MAX: Final = 3
 RETRY_S: Final = 0.1
-SPAN_RPCS: Final = (listings.SKIM.name, listings.GLEAN.name, listings.TALLY.name)
+SPAN_RPCS: Final = (listings.DIGEST_SPAN.name, listings.DIGEST_PARTITIONS.name, listings.TALLY.name)
 GLEANED_MIN: Final = 8
 """A round that is expected to cover fewer partitions asks for them one by one."""
 
@@ -227,7 +227,7 @@ class Walk:
         if not self._may_span or self._failures or self.only_route(database) is None:
             return ()
         choice = self._choice(database)
-        return next(iter(choice.groups)) if self._may_sift(choice) else ()
+        return next(iter(choice.groups)) if self._may_use_digests(choice) else ()
 
     def _choose(self, route: Route, *, behind: frozenset[NodeId]) -> Readers:
         """Return R nodes. At least one is a primary, because a fallback does not know what it lacks."""
@@ -268,7 +268,7 @@ class Walk:
 
     # --- Rounds.
 
-    def skim(
+    def list_at_once(
         self, database: Sequence[int], *, partition: int, first_hash: int, limit: int
     ) -> Generator[Step, Any, KeysAnswer | None]:
         """Return the keys from a position on as one piece, whose `partition` is the last one that it covers.
@@ -278,22 +278,26 @@ class Walk:
         if self.only_route(database) is None:
             if first_hash or not self._may_span or self._failures:
                 return None
-            return (yield from self._glean(database, partition=partition, limit=min(limit, SKIMMED_ROWS_MAX)))
+            return (yield from self._digest_partitions(database, partition=partition, limit=min(limit, SPAN_ROWS_MAX)))
         return (
-            yield from self._skim(database, first=partition, end=database[-1] + 1, first_hash=first_hash, limit=limit)
+            yield from self._digest_span(
+                database, first=partition, end=database[-1] + 1, first_hash=first_hash, limit=limit
+            )
         )
 
     def piece_of(
         self, database: Sequence[int], *, partition: int, first_hash: int, limit: int
     ) -> Generator[Step, Any, KeysAnswer | None]:
         """Return a piece of one partition, or None if a reader has failed."""
-        piece = yield from self._skim(database, first=partition, end=partition + 1, first_hash=first_hash, limit=limit)
+        piece = yield from self._digest_span(
+            database, first=partition, end=partition + 1, first_hash=first_hash, limit=limit
+        )
         if piece is not None:
             return piece
         pieces = yield from self.round({partition: first_hash}, limit=limit)
         return pieces[0] if pieces else None
 
-    def _skim(
+    def _digest_span(
         self, database: Sequence[int], *, first: int, end: int, first_hash: int, limit: int
     ) -> Generator[Step, Any, KeysAnswer | None]:
         readers = self.span_readers(database)
@@ -301,10 +305,12 @@ class Walk:
             return None
         span = Span(self.context.coordinator.table.ring.epoch, first, end)
         requests = {
-            node: SkimRequest(span, first_hash, limit, self._pattern, self._kind, node == readers[0])
+            node: SpanRequest(span, first_hash, limit, self._pattern, self._kind, node == readers[0])
             for node in readers
         }
-        answers = yield from self.ask(listings.SKIM.to_each(requests, check=partial(_check_skimmed, span, first_hash)))
+        answers = yield from self.ask(
+            listings.DIGEST_SPAN.to_each(requests, check=partial(_check_digested_span, span, first_hash))
+        )
         ends = {(each.partition, each.next_hash, each.digest) for each in answers.values()}
         if len(answers) < len(readers) or len(ends) > 1:
             self._may_span = False
@@ -315,14 +321,16 @@ class Walk:
         piece: KeysAnswer = answers[readers[0]]
         return piece
 
-    def _glean(self, database: Sequence[int], *, partition: int, limit: int) -> Generator[Step, Any, KeysAnswer | None]:
-        """Do the work of `skim` for partitions that have different readers."""
+    def _digest_partitions(
+        self, database: Sequence[int], *, partition: int, limit: int
+    ) -> Generator[Step, Any, KeysAnswer | None]:
+        """Do the work of `list_at_once` for partitions that have different readers."""
         start = bisect_left(database, partition)
-        window = database[start : start + self._gleaned_count(database, limit)]
-        requests = self._glean_requests(database, window=window, limit=limit)
+        window = database[start : start + self._whole_partitions_count(database, limit)]
+        requests = self._partitions_requests(database, window=window, limit=limit)
         if not requests:
             return None
-        answers = yield from self.ask(listings.GLEAN.to_each(requests, check=_check_gleaned))
+        answers = yield from self.ask(listings.DIGEST_PARTITIONS.to_each(requests, check=_check_digested_partitions))
         if len(answers) < len(requests):
             self._may_span = False
             return None
@@ -333,7 +341,7 @@ class Walk:
             yield Pause(self.context.turn.now)
         return piece
 
-    def _gleaned_count(self, database: Sequence[int], rows: int) -> int:
+    def _whole_partitions_count(self, database: Sequence[int], rows: int) -> int:
         """Return how many partitions should have so many rows, judging by this node's copies, or 0 if only a few."""
         store, first, end = self.context.store, database[0], database[-1] + 1
         held_count = sum(self.context.coordinator.table.holds[first:end])
@@ -341,11 +349,11 @@ class Walk:
         # Some more partitions cost less than another round.
         return count + count // 4 + 2 if count >= GLEANED_MIN and store.residency.resident else 0
 
-    def _glean_requests(
+    def _partitions_requests(
         self, database: Sequence[int], *, window: Sequence[int], limit: int
-    ) -> dict[NodeId, GleanRequest]:
+    ) -> dict[NodeId, PartitionsRequest]:
         """Return a request for each reader of a window, or none if they cannot be asked this way."""
-        requests: dict[NodeId, GleanRequest] = {}
+        requests: dict[NodeId, PartitionsRequest] = {}
         if not window:
             return requests
         try:
@@ -354,11 +362,11 @@ class Walk:
             # A page of SCAN needs a quorum only for the partitions that it reaches.
             self._may_span = False
             return requests
-        if self._may_sift(choice):
+        if self._may_use_digests(choice):
             epoch = self.context.coordinator.table.ring.epoch
             for node, share, named in choice.shares():
                 if asked := _within(share, window):
-                    requests[node] = GleanRequest(
+                    requests[node] = PartitionsRequest(
                         epoch, asked, limit, self._pattern, self._kind, _within(named, window)
                     )
         return requests
@@ -373,9 +381,9 @@ class Walk:
         groups, is_mixed = choice.groups, choice.is_mixed
         pieces: list[KeysAnswer] = []
         unsettled = groups
-        # After a failure, list at once. Otherwise each "sift" that succeeds would reset the count of failures.
-        if not self._failures and self._may_sift(choice):
-            answers = yield from self.ask(self._sift_step(groups, positions, rows))
+        # After a failure, list at once. Otherwise each round of digests would reset the count of failures.
+        if not self._failures and self._may_use_digests(choice):
+            answers = yield from self.ask(self._digest_step(groups, positions, rows))
             pieces, unsettled = _agreed(groups, answers, next(iter(positions), -1))
         if unsettled:
             listed = yield from self._list(unsettled, positions, rows, is_mixed=is_mixed)
@@ -386,34 +394,34 @@ class Walk:
             yield Pause(self.context.turn.now)
         return pieces
 
-    def _may_sift(self, choice: Choice) -> bool:
-        """Return whether all readers know "sift", and are likely to agree. A fallback has only some of the keys."""
+    def _may_use_digests(self, choice: Choice) -> bool:
+        """Return whether all readers know DIGEST_PIECES, and are likely to agree. A fallback has only some of the keys."""
         if choice.is_mixed or choice.asks_fallback:
             return False
         return all(self.context.upgrades.is_read_by(node, feature=formats.KEY_DIGESTS) for node in choice.nodes)
 
-    def _sift_step(self, groups: Groups, positions: Mapping[int, int], rows: int) -> Rpc:
+    def _digest_step(self, groups: Groups, positions: Mapping[int, int], rows: int) -> Rpc:
         """Ask the first reader of each partition for names, and all for digests."""
         role = Role(self.context.coordinator.table.ring.epoch, [])
-        requests: dict[NodeId, SiftRequest] = {}
+        requests: dict[NodeId, PiecesRequest] = {}
         for node, share in shares_of(groups).items():
             named = [number for readers, numbers in groups.items() if readers[0] == node for number in numbers]
-            requests[node] = SiftRequest(role, _places(positions, share), rows, self._pattern, self._kind, named)
-        return listings.SIFT.to_each(requests, check=partial(_check_pieces, positions))
+            requests[node] = PiecesRequest(role, _places(positions, share), rows, self._pattern, self._kind, named)
+        return listings.DIGEST_PIECES.to_each(requests, check=partial(_check_pieces, positions))
 
     def _list_step(self, groups: Groups, positions: Mapping[int, int], rows: int, *, is_mixed: bool) -> Rpc:
         shares = shares_of(groups)
         if is_mixed:
             scans = {
-                node: ScanRequest(_places(positions, share), rows, self._pattern, self._kind)
+                node: LiveKeysRequest(_places(positions, share), rows, self._pattern, self._kind)
                 for node, share in shares.items()
             }
-            return listings.SCAN.to_each(scans, check=partial(_check_pieces, positions))
+            return listings.LIST_LIVE_KEYS.to_each(scans, check=partial(_check_pieces, positions))
         lists = {
-            node: ListRequest(self.role_of(node, share), _places(positions, share), rows, self._pattern)
+            node: VersionsRequest(self.role_of(node, share), _places(positions, share), rows, self._pattern)
             for node, share in shares.items()
         }
-        return listings.LIST.to_each(lists, check=partial(_check_listings, positions))
+        return listings.LIST_VERSIONS.to_each(lists, check=partial(_check_listings, positions))
 
     def _list(
         self, groups: Groups, positions: Mapping[int, int], rows: int, *, is_mixed: bool
@@ -496,7 +504,9 @@ def _within(partitions: list[int], window: Sequence[int]) -> list[int]:
     return partitions[bisect_left(partitions, window[0]) : bisect_right(partitions, window[-1])]
 
 
-def _paired(requests: dict[NodeId, GleanRequest], answers: dict[NodeId, Any]) -> list[tuple[GleanRequest, Gleaned]]:
+def _paired(
+    requests: dict[NodeId, PartitionsRequest], answers: dict[NodeId, Any]
+) -> list[tuple[PartitionsRequest, DigestedPartitions]]:
     """Return each request with its answer. Raises ClientError if they do not belong together."""
     for node, asked in requests.items():
         if len(answers[node].digests) > len(asked.partitions) or not set(asked.named).issuperset(answers[node].keys):
@@ -540,7 +550,7 @@ def _answered(groups: Groups, answers: dict[NodeId, Any]) -> list[tuple[Readers,
 
 
 def _agreed(groups: Groups, answers: dict[NodeId, Any], first_partition: int) -> tuple[list[KeysAnswer], Groups]:
-    """Return the pieces on which the answers to "sift" agree, and the partitions that have to be listed."""
+    """Return the pieces on which the answers to DIGEST_PIECES agree, and the partitions that have to be listed."""
     agreed: list[KeysAnswer] = []
     unsettled: Groups = {}
     for readers, parts in _answered(groups, answers):
@@ -559,7 +569,7 @@ def _agreed(groups: Groups, answers: dict[NodeId, Any], first_partition: int) ->
 
 
 def _check_listings(positions: Mapping[int, int], answer: Sequence[Listing]) -> None:
-    """Raise PeerProtocolError for an impossible answer to LIST."""
+    """Raise PeerProtocolError for an impossible answer to LIST_VERSIONS."""
     _check_pieces(positions, answer)
     for each in answer:
         if not len(each.keys) == len(each.identities) == len(each.kinds) or not all(
@@ -568,14 +578,14 @@ def _check_listings(positions: Mapping[int, int], answer: Sequence[Listing]) -> 
             raise PeerProtocolError("lists malformed records")
 
 
-def _check_gleaned(answer: Gleaned) -> None:
-    """Raise PeerProtocolError for an impossible answer to GLEAN."""
+def _check_digested_partitions(answer: DigestedPartitions) -> None:
+    """Raise PeerProtocolError for an impossible answer to DIGEST_PARTITIONS."""
     if len(answer.digests) != len(answer.looked_at):
         raise PeerProtocolError("returns more or fewer digests than partitions")
 
 
-def _check_skimmed(span: Span, first_hash: int, piece: Sifted) -> None:
-    """Raise PeerProtocolError for an impossible answer to SKIM."""
+def _check_digested_span(span: Span, first_hash: int, piece: DigestedPiece) -> None:
+    """Raise PeerProtocolError for an impossible answer to DIGEST_SPAN."""
     positions = {piece.partition: first_hash if piece.partition == span.first else 0}
     _check_pieces(positions if span.first <= piece.partition < span.end else {}, [piece])
 

@@ -11,7 +11,7 @@ from typing import Any
 from respkv import formats
 from respkv.commands.keys import on_leader
 from respkv.commands.keys.key_counts import count_keys, estimate_sizes
-from respkv.commands.keys.listings import PIECE_ROWS_MAX, RANDOM_ROWS, SKIMMED_ROWS_MAX
+from respkv.commands.keys.listings import PIECE_ROWS_MAX, RANDOM_ROWS, SPAN_ROWS_MAX
 from respkv.commands.keys.pages import Page
 from respkv.commands.keys.partition_walk import Walk, partitions_in_scope, spread_in_scope
 from respkv.commands.shared.cursors import cursor_of, parse_position
@@ -59,8 +59,8 @@ def keys(request: Request) -> Steps:
 
     index = first_hash = 0
     while index < len(partitions):
-        piece = yield from walk.skim(
-            partitions, partition=partitions[index], first_hash=first_hash, limit=SKIMMED_ROWS_MAX
+        piece = yield from walk.list_at_once(
+            partitions, partition=partitions[index], first_hash=first_hash, limit=SPAN_ROWS_MAX
         )
         if piece is None:
             break

@@ -1,11 +1,11 @@
-"""Goes through the rows of partitions for the RPCs "sift", "skim" and "glean", which SCAN and KEYS send. Pure.
+"""Goes through the rows of partitions for the three `DIGEST_*` RPCs, which SCAN and KEYS send. Pure.
 
 This is the replica's side. It filters keys by pattern and type, and returns a digest with which the coordinator sees
 whether the replicas agree (see `commands.keys.listings`).
 
 Rule 1: The pattern is applied first. A row that does not match costs nothing more.
 Rule 2: The digest covers all matching rows, also those of deleted and expired keys and of other types. So replicas
-with equal digests would give equal answers to "list".
+with equal digests would give equal answers to `LIST_VERSIONS`.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from respkv.background.rows import RowReader, Rows
 from respkv.commands.keys.listings import (
     PIECE_BYTES_MAX,
     PIECE_ROWS_MAX,
-    SKIMMED_ROWS_MAX,
+    SPAN_ROWS_MAX,
     WINDOW_MAX,
-    Gleaned,
-    GleanRequest,
-    Sifted,
-    SiftRequest,
-    SkimRequest,
+    DigestedPartitions,
+    DigestedPiece,
+    PartitionsRequest,
+    PiecesRequest,
+    SpanRequest,
 )
 from respkv.databases import shown
 from respkv.resp.glob import literal_ending, longest_literal, matches
@@ -41,7 +41,7 @@ class Sieve:
     """Answers one request."""
 
     def __init__(
-        self, wanted: SiftRequest | SkimRequest | GleanRequest, *, store: Store, reader: RowReader, turn: Turn
+        self, wanted: PiecesRequest | SpanRequest | PartitionsRequest, *, store: Store, reader: RowReader, turn: Turn
     ) -> None:
         self._store = store
         self._reader = reader
@@ -58,9 +58,9 @@ class Sieve:
         self._digest = 0
         self._looked_at = 0
 
-    def pieces(self, wanted: SiftRequest) -> Generator[Step, Any, list[Sifted]]:
+    def pieces(self, wanted: PiecesRequest) -> Generator[Step, Any, list[DigestedPiece]]:
         """Return a piece of each partition, as far as the limits allow."""
-        found: list[Sifted] = []
+        found: list[DigestedPiece] = []
         named = set(wanted.named)
         for partition, first_hash in wanted.positions:
             if self._rows_left <= 0 or self._bytes_left <= 0:
@@ -70,16 +70,16 @@ class Sieve:
             next_hash: int | None = None
             if first_hash or not self._add_whole(partition, rows_max=self._rows_left):
                 next_hash = yield from self._add_part(partition, first_hash)
-            found.append(Sifted(partition, next_hash, self._looked_at, self._keys, self._digest))
+            found.append(DigestedPiece(partition, next_hash, self._looked_at, self._keys, self._digest))
         return found
 
-    def one_piece(self, wanted: SkimRequest) -> Generator[Step, Any, Sifted]:
+    def one_piece(self, wanted: SpanRequest) -> Generator[Step, Any, DigestedPiece]:
         """Return a single piece for consecutive partitions, as far as the limits allow."""
         partition: int = wanted.span.first
         end: int = wanted.span.end
         first_hash: int = wanted.first_hash
         if self._store.residency.resident:
-            self._rows_left = min(wanted.limit, SKIMMED_ROWS_MAX)
+            self._rows_left = min(wanted.limit, SPAN_ROWS_MAX)
         else:
             end = min(end, partition + WINDOW_MAX)
         self._is_named = wanted.is_named
@@ -88,7 +88,7 @@ class Sieve:
             if first_hash or not self._add_whole(partition, rows_max=self._rows_left):
                 next_hash = yield from self._add_part(partition, first_hash)
             if next_hash is not None or partition + 1 >= end or self._rows_left <= 0 or self._bytes_left <= 0:
-                return Sifted(partition, next_hash, self._looked_at, self._keys, self._digest)
+                return DigestedPiece(partition, next_hash, self._looked_at, self._keys, self._digest)
             partition, first_hash = self._next_to_read(partition + 1, end=end), 0
 
     def _next_to_read(self, first: int, *, end: int) -> int:
@@ -100,12 +100,12 @@ class Sieve:
             return partition
         return end - 1
 
-    def whole_partitions(self, wanted: GleanRequest) -> Gleaned:
+    def whole_partitions(self, wanted: PartitionsRequest) -> DigestedPartitions:
         """Sift partitions until the limits are reached, or one is too large. This never waits."""
         if not self._store.residency.resident:
-            return Gleaned([], [], {})
+            return DigestedPartitions([], [], {})
         partitions: list[int] = wanted.partitions
-        limit: int = min(wanted.limit, SKIMMED_ROWS_MAX)
+        limit: int = min(wanted.limit, SPAN_ROWS_MAX)
         named, count = set(wanted.named), len(partitions)
         looked_at, digests = [0] * count, [0] * count
         keys: dict[int, list[bytes]] = {}
@@ -115,11 +115,11 @@ class Sieve:
             self._is_named = partition in named
             self._keys, self._digest, self._looked_at = [], 0, 0
             if self._rows_left <= 0 or self._bytes_left <= 0 or not self._add_whole(partition, rows_max=limit):
-                return Gleaned(looked_at[:index], digests[:index], keys)
+                return DigestedPartitions(looked_at[:index], digests[:index], keys)
             looked_at[index], digests[index] = self._looked_at, self._digest
             if self._keys:
                 keys[partition] = self._keys
-        return Gleaned(looked_at, digests, keys)
+        return DigestedPartitions(looked_at, digests, keys)
 
     def _add_whole(self, partition: int, *, rows_max: int) -> bool:
         """Sift a partition if it is in memory and within the limit. Then only the keys that are named are sorted."""
