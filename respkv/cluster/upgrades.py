@@ -38,7 +38,7 @@ from respkv.placement.ring import Ring
 from respkv.resp.writer import OK
 from respkv.transport.backoff import Backoff
 from respkv.transport.rpc_methods import RAW, RpcHandler, RpcMethod, packed
-from respkv.transport.steps import Pause, RpcRequest, Steps, Until
+from respkv.transport.steps import Pause, RpcRequest, Step, Steps, Until
 
 MARK_FORMAT: Final = RpcMethod("format", argument=packed(tuple[int, int]), answer=RAW)
 """The argument is the epoch of the present ring, and the format of the next one."""
@@ -194,7 +194,7 @@ class Upgrades(formats.Features):
         not_yet = f"the switch has not succeeded yet. Try again, or send RESPKV FORMAT {feature.format}"
         raise RefusalError(f"{feature.needs()}, but {self.obstacle(feature) or not_yet}")
 
-    def learn(self, feature: Feature) -> Generator[Any, Any, bool]:
+    def learn(self, feature: Feature) -> Generator[Step, Any, bool]:
         """Return whether any node may use a feature. Raises a ClientError if this node cannot tell.
 
         After this node has marked its directory, the others may have switched without it.
@@ -264,13 +264,13 @@ class Upgrades(formats.Features):
 
     def ask_who_reads(
         self, feature: Feature, nodes: list[NodeId], *, timeout_s: float
-    ) -> Generator[Any, Any, dict[NodeId, bool]]:
+    ) -> Generator[Step, Any, dict[NodeId, bool]]:
         """Return whether each node that answers has a feature. This is for fresh nodes, which get no gossip.
 
         They are asked to mark a ring that no member has. All releases check the format before the ring.
         """
-        answers = yield MARK_FORMAT.to(nodes, (0, feature.format), timeout_s=timeout_s)
-        return {node: answer == _OTHER_RING for node, answer in answers.items() if answer is not None}
+        answers = yield from MARK_FORMAT.ask(nodes, (0, feature.format), timeout_s=timeout_s)
+        return {node: answers.errors.get(node) == _OTHER_RING for node in answers.answered()}
 
     # --- For RESPKV FORMAT.
 
@@ -309,8 +309,8 @@ class Upgrades(formats.Features):
             return OK
         if obstacle := self._obstacle(number):
             raise ClientError(obstacle)
-        answers = yield MARK_FORMAT.to(list(ring.places), (ring.epoch, number), timeout_s=SAVE_S)
-        failed = {node: answer for node, answer in answers.items() if answer != OK}
+        answers = yield from MARK_FORMAT.ask(list(ring.places), (ring.epoch, number), timeout_s=SAVE_S)
+        failed = {node: answers.errors.get(node) for node in answers.nodes if answers.good.get(node) != OK}
         if not failed:
             return (yield from self._ring_paxos.choose(next_ring.with_format(ring, number)))
         members = [

@@ -92,6 +92,10 @@ class Answers(Generic[T]):
             else:
                 self.good[node] = answer
 
+    def answered(self) -> list[NodeId]:
+        """Return the nodes that have answered, even if with an error."""
+        return [node for node in self.nodes if node in self.good or node in self.errors]
+
     def failed(self) -> list[NodeId]:
         """Return the nodes whose answer is an error or missing."""
         return [node for node in self.nodes if node not in self.good]
