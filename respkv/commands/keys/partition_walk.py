@@ -395,7 +395,7 @@ class Walk:
         return pieces
 
     def _may_use_digests(self, choice: Choice) -> bool:
-        """Return whether all readers know DIGEST_PIECES, and are likely to agree. A fallback has only some of the keys."""
+        """Return whether all readers send digests, and are likely to agree. A fallback has only some of the keys."""
         if choice.is_mixed or choice.asks_fallback:
             return False
         return all(self.context.upgrades.is_read_by(node, feature=formats.KEY_DIGESTS) for node in choice.nodes)
