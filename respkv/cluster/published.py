@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import string
 from collections.abc import Collection, Iterable, Mapping
+from functools import lru_cache
 from typing import NamedTuple, Protocol
 
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX, ApplicationValue
@@ -220,6 +221,12 @@ def decode_progress(text: object) -> tuple[int, int] | None:
     """Return how many keys are done and how many there are, or None if there are none."""
     done, total = decode_numbers(text, count=2) or (0, 0)
     return (min(done, total), total) if total else None
+
+
+@lru_cache(maxsize=16)
+def decode_release(text: object) -> tuple[int, ...]:
+    """Return the major and the minor number of a release, or nothing if none was published."""
+    return tuple(decode_numbers(str(text).replace(".", ","), count=2) or ())
 
 
 def decode_numbers(text: object, *, count: int) -> list[int] | None:

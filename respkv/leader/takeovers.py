@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import math
 import zlib
-from collections.abc import Mapping
+from collections.abc import Sequence
 from typing import Final
 
 from respkv.cluster import published
@@ -52,14 +52,17 @@ class _Agreement:
         self._returned_at = -math.inf
         """When the first node became reachable again that does not agree with this node yet."""
 
-    def use_leaders(self, leaders: Mapping[int, NodeId], view: View, now: float, *, without: frozenset[NodeId]) -> None:
+    def use_leaders(
+        self, partitions: Sequence[int], first_live: list[NodeId], view: View, now: float, *, without: frozenset[NodeId]
+    ) -> None:
         """Follow the leaders of the partitions. Unfit nodes need not agree, because they may not answer."""
+        leaders, me = [first_live[each] for each in partitions], view.me
         is_isolated = len(view.usable - without) < 2
         self._excluded = without | view.unfit
         usable = view.usable - self._excluded
         if leaders:
-            self._membership.publish(self._name, zlib.crc32("".join([*leaders.values(), *sorted(usable)]).encode()))
-        led = frozenset(partition for partition, leader in leaders.items() if leader == view.me and not is_isolated)
+            self._membership.publish(self._name, zlib.crc32("".join(leaders + sorted(usable)).encode()))
+        led = frozenset([] if is_isolated else [each for each in partitions if first_live[each] == me])
         if led - self.led:
             self.dispute(led - self.led, now)
         if leaders and usable - self._usable and now >= self._returned_at + DISPUTE_MAX_S:
@@ -103,11 +106,12 @@ class Takeovers:
 
     def use_routes(self, table: RouteTable, view: View, now: float, *, far: frozenset[NodeId]) -> None:
         """Take note of the leader of each partition. `far` are the members of other regions."""
-        near = {partition: table.first_live[partition] for partition in table.ring.partitions}
-        world = {each: near.pop(each) for each in list(near) if table.routes[each].is_linearizable} if far else {}
+        partitions = table.ring.partitions
+        world = [each for each in partitions if table.routes[each].is_linearizable] if far else []
+        near = [each for each in partitions if not table.routes[each].is_linearizable] if world else partitions
         self._near.kinds = (False,) if far else (False, True)
-        self._near.use_leaders(near, view, now, without=far)
-        self._world.use_leaders(world, view, now, without=frozenset())
+        self._near.use_leaders(near, table.first_live, view, now, without=far)
+        self._world.use_leaders(world, table.first_live, view, now, without=frozenset())
         self._tell_waits()
 
     def look(self, now: float) -> None:

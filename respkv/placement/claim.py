@@ -392,18 +392,23 @@ class Plan:
     def _spread_owners_in_runs(self, runs: Runs) -> Iterator[None]:
         """Like `_spread_owners`, but shift the ends of runs, and split a run only when that no longer helps."""
         owned, shares = Counter(replicas[0] for replicas in self._sets), self._shares
+        # The owners are more even after a handover if the owner's `load` is above the taker's `next_load`.
+        load: dict[int, float] = {}
+        next_load: dict[int, float] = {}
 
-        def ratio(partition: int, taker: int) -> float:
-            """Return a number above 1 if the owners are more even when another replica owns a partition."""
-            owner = self._sets[partition][0]
-            return (owned[owner] / shares[owner]) / ((owned[taker] + 1) / shares[taker])
+        def add(place: int, count: int) -> None:
+            owned[place] += count
+            load[place], next_load[place] = owned[place] / shares[place], (owned[place] + 1) / shares[place]
+
+        for place in set().union(*self._sets):
+            add(place, 0)
 
         def hand_over(end: int, replicas: list[int]) -> None:
             for partition in runs.starting_at(end):
-                if ratio(partition, replicas[0]) <= 1:
+                if load[self._sets[partition][0]] / next_load[replicas[0]] <= 1:
                     return
-                owned[self._sets[partition][0]] -= 1
-                owned[replicas[0]] += 1
+                add(self._sets[partition][0], -1)
+                add(replicas[0], 1)
                 self._sets[partition] = replicas
                 runs.note_change(partition)
 
@@ -412,8 +417,9 @@ class Plan:
             for number, end in enumerate(sorted(runs.ends)):
                 if number % PARTITIONS_PER_STEP == 0:
                     yield
-                for taker in self._sets[end][1:]:
-                    if (gain := ratio(end, taker)) > 1:
+                owner, *takers = self._sets[end]
+                for taker in takers:
+                    if (gain := load[owner] / next_load[taker]) > 1:
                         replicas, added = runs.with_owner(taker, end)
                         if added <= 0:
                             hand_over(end, replicas)

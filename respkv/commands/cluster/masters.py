@@ -167,8 +167,9 @@ class MasterSwitches:
         names = databases_by_name(context.settings)
         leaders = {each: _in_region(context, each, _routed_leader(context, each)) for each in names.values()}
         masters = {each: _with_port(context, each, leader, self._mode) for each, leader in leaders.items()}
-        members = members_by_id(context)
         former = self._named
+        wanted = context.cluster.members & {*masters.values(), *[each.address.node for each in former.values()]}
+        members = {each.address.node: each for each in context.membership.members(context.turn.now, among=wanted)}
         self._named = former | {database: members[node] for database, node in masters.items() if node in members}
         for name, database in names.items():
             old = former.get(database)
