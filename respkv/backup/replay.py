@@ -164,5 +164,5 @@ def _with_sections(base: Base, partition: int, key: bytes, record: bytes) -> byt
     rows = {section: base.get_raw(row_key(number, section_key(section, key))) for section in section_numbers(record)}
     collection = read_sections(record, {section: row for section, row in rows.items() if row is not None})
     if collection is None:
-        raise DamageError("the tables lack a part of a large collection")
+        raise DamageError("RocksDB lacks a part of a large collection")
     return collection.pack()

@@ -29,8 +29,9 @@ def refuse_if_running(nodes: Sequence[Node], address: Address) -> None:
     running = [f"{node.name} ({Address(node.host, node.port)})" for node, up in zip(down, answers, strict=True) if up]
     if running:
         raise RefusedError(
-            f"the cluster cannot reach {', '.join(running)}, but this machine can: the network is cut, and clients may "
-            "still write there. Repair the network, or first stop the nodes that you give up. Nothing was changed"
+            f"the cluster cannot reach {', '.join(running)}, but this machine can: there is a network partition, "
+            "and clients may still write there. Repair the network, or first stop the nodes that you give up. "
+            "Nothing was changed"
         )
 
 

@@ -164,18 +164,18 @@ def show_lag(lag_ms: int | None) -> str:
 
 
 def databases(status: Status) -> list[RenderableType]:
-    """Return a table of the databases, unless only a spread one without settings is in use."""
+    """Return a table of the databases, unless only a distributed one without settings is in use."""
     if not any(database.leader or database.settings or database.shards for database in status.databases):
         return []
     grid = new_table(("Database", "Consistency", "Leader", "Replicas"), ("R", "W", "Keys", "Size"))
     grid.add_column("Settings")
     for database in status.databases:
-        leaders = " ".join(node[:8] for node in (database.leader or "spread", *database.far_leaders))
+        leaders = " ".join(node[:8] for node in (database.leader or "distributed", *database.far_leaders))
         grid.add_row(
             str(database.number),
             database.consistency,
             show_shards(len(database.shards)) if database.shards else "none" if database.is_leaderless else leaders,
-            " ".join(node[:8] for node in database.replicas) or "spread",
+            " ".join(node[:8] for node in database.replicas) or "distributed",
             *("majority" if database.is_linearizable else str(count) for count in (database.r, database.w)),
             show_count(database.keys),
             show_bytes(database.bytes),

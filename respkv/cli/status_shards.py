@@ -28,7 +28,7 @@ def show_shards(count: int) -> str:
 def shard_table(status: Status) -> list[RenderableType]:
     """Return a table with one line per shard."""
     if not (shards := shards_of(status)):
-        return [Text(""), Text("Database 0 has no shards. It only has them while it is spread and linearizable.")]
+        return [Text(""), Text("Database 0 has no shards. It only has them while it is distributed and linearizable.")]
     grid = new_table(("Shard", "Slots", "Leader", "Replicas"), ())
     for shard in shards:
         leader = Text(shard.leader[:8]) if shard.leader else Text("none", style="bold red")

@@ -34,7 +34,7 @@ _rows_in_page: Final = lru_cache(maxsize=1024)(rows_in_page)
 
 def unit_row(disk: Disk, number: int) -> bytes:
     row = disk.row(UNITS_PARTITION, number_key(number))
-    assert row is not None, f"the tables lack row {number} of a large collection"
+    assert row is not None, f"RocksDB lacks row {number} of a large collection"
     return row
 
 

@@ -134,7 +134,7 @@ class SectionCache(Account):
         began = self.clock()
         packed = self.row(UNITS_PARTITION, number_key(unit.row))
         if packed is None:
-            error = DamageError(f"the tables lack row {unit.row} of a large collection")
+            error = DamageError(f"RocksDB lacks row {unit.row} of a large collection")
             self._on_failure(error)
             raise error
         self.reads_total += 1

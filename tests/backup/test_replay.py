@@ -116,7 +116,7 @@ def test_a_base_without_the_sections_of_large_collections_is_damaged(monkeypatch
     for place in list(hold.tables):
         if place[0] == UNITS_PARTITION or SECTIONS_PARTITION <= place[0] < 2 * SECTIONS_PARTITION:
             del hold.tables[place]
-    with pytest.raises(DamageError, match=r"the tables lack .* of a large collection"):
+    with pytest.raises(DamageError, match=r"RocksDB lacks .* of a large collection"):
         whole_rows(hold, moment)
 
 

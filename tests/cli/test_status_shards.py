@@ -53,7 +53,7 @@ def printed(capsys, parts):
 def test_the_tables_count_and_list_the_shards(capsys):
     status = status_of("abc", "dce", nodes="abcde", down="ab")
     assert printed(capsys, [*databases(status), *shard_table(status)])[1:] == [
-        "0 linearizable 2 shards spread majority majority 0 0 B -",
+        "0 linearizable 2 shards distributed majority majority 0 0 B -",
         "Shard Slots Leader Replicas",
         "0 0-8191 none a b c",
         "1 8192-16383 d d c e",

@@ -33,7 +33,7 @@ def test_nodes_that_run_behind_a_cut_are_not_given_up(tmp_path: Path) -> None:
 
         recovery = ("recover", "--yes", "--without", *(ids[other.port] for other in others))
         for refused in (respkv(alone, *recovery), respkv(others[0], "leave", "--yes", ids[alone.port])):
-            assert (refused.returncode, "the network is cut" in refused.stderr) == (1, True)
+            assert (refused.returncode, "a network partition" in refused.stderr) == (1, True)
         assert {node.ring().epoch for node in cluster.nodes} == {1}
 
         for other in others:

@@ -194,7 +194,7 @@ def test_tables_that_vanish_stop_the_node(tmp_path: Path) -> None:
             shutil.rmtree(tables, ignore_errors=True)
         writes = b"".join(packed("SET", f"key:{number}", "x" * 1000) for number in range(3000))
         assert exit_code_after(node, writes) == EXIT_DISK
-        assert "the disk failed, stopping without a retry: cannot flush the tables: " in node.log()
+        assert "the disk failed, stopping without a retry: cannot flush RocksDB: " in node.log()
         assert "not starting" not in node.log()
 
 

@@ -188,7 +188,7 @@ class Uploader:
             name = f"{saved.chain}/{INDEX}"
             kept = _SavedIndex(layout.unpack(name, self.storage.get(name), ChainIndex))
         if saved.salt != self._log.salt or not self._is_of_this_log(saved):
-            raise DamageError("the node has another log than the one that was shipped")
+            raise DamageError("the node's commit log is not the one that was archived")
         self.was_index_missing = kept.was_missing
         self._save_index(replace(kept.index, retention_s=self.index.retention_s))
         return self._save(replace(saved, is_claimed=True))

@@ -101,7 +101,7 @@ class StartupScan:
             local.turn.events.append(("warning", f"{OTHER_ROWS} in {count} partitions. Anti-entropy repairs them"))
         if self.is_first:
             self.is_first = False
-            text = f"has read the other {self._rows_count} rows of its tables in {local.turn.now - self._began:.1f} s"
+            text = f"has read the other {self._rows_count} rows on its disk in {local.turn.now - self._began:.1f} s"
             local.turn.events.append(("notice", text))
         yield from self._lift_bound()
         return b""

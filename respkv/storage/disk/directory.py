@@ -270,17 +270,17 @@ class DataDirectory:
         """Copy what can be read of damaged tables into new ones."""
         path, fresh = self.path / "tables", self.path / "tables.new"
         reason = self.small_files[TABLES_DAMAGED_NAME].decode(errors="replace")
-        self._lose(f"the tables are damaged: {reason}")
+        self._lose(f"RocksDB is damaged: {reason}")
         self.forget(COMPLETE_NAME)
         # If there are no old tables, a rebuild was interrupted between the two renames at its end.
         if path.exists():
             shutil.rmtree(fresh, ignore_errors=True)
             aside = _name_aside(path)
-            left = f"the old tables are kept in {aside.name} until you delete them"
+            left = f"the old RocksDB files are kept in {aside.name} until you delete them"
             try:
                 source = Tables(path, options)
             except DamageError:
-                self._lose(f"no rows were saved, because the tables cannot be opened; {left}")
+                self._lose(f"no rows were saved, because RocksDB cannot be opened; {left}")
             else:
                 target = Tables(fresh, options)
                 saved = salvage(source, target)
@@ -300,16 +300,16 @@ class DataDirectory:
         except DamageError as error:
             return str(error)
         if content is None:
-            return f"the tables lack what the log had before segment {first_segment}" if first_segment else None
+            return f"RocksDB lacks what the log had before segment {first_segment}" if first_segment else None
         salt, owner, segment = _WATERMARK.unpack(content)
         if owner != mark.owner:
             raise ConfigurationError(
-                f"{self.path} holds the tables of node {owner.hex()}, this is node {mark.owner.hex()}"
+                f"{self.path} holds the RocksDB files of node {owner.hex()}, this is node {mark.owner.hex()}"
             )
         if salt != mark.salt:
-            return "the log is not the one that the tables go with"
+            return "the commit log does not belong to these RocksDB files"
         if segment < first_segment:
-            return f"the tables end at segment {segment} of the log, which begins at {first_segment}"
+            return f"the data in RocksDB ends at segment {segment} of the log, which begins at {first_segment}"
         return None
 
 

@@ -59,7 +59,7 @@ def make_base(directory: Path, hold: Path) -> None:
             with suppress(FileNotFoundError):
                 if _link_tables(directory / "tables", hold / "tables"):
                     return
-    raise StorageError(f"the tables in {directory} have changed in each of {TRIES_MAX} tries to link them")
+    raise StorageError(f"the RocksDB files in {directory} have changed in each of {TRIES_MAX} tries to link them")
 
 
 def link_log(directory: Path, hold: Path) -> None:

@@ -124,5 +124,5 @@ def _units(source: Tables, root: bytes) -> Iterator[tuple[int, bytes]]:
 def _unit(source: Tables, number: int) -> bytes:
     content = source.get_row(UNITS_PARTITION, number_key(number))
     if content is None:
-        raise DamageError(f"the tables lack row {number} of a large collection")
+        raise DamageError(f"RocksDB lacks row {number} of a large collection")
     return content

@@ -70,7 +70,7 @@ def test_a_machine_that_was_set_back_to_a_snapshot_does_not_continue_its_chain(d
     shutil.rmtree(disk.directory)
     (tmp_path / "snapshot").rename(disk.directory)
     disk.start(30)
-    with pytest.raises(DamageError, match="another log"):
+    with pytest.raises(DamageError, match="not the one that was archived"):
         disk.connect()
 
 

@@ -102,11 +102,11 @@ def test_a_healthy_directory_belongs_to_one_process(path: Path) -> None:
 def test_missing_tables_or_table_files_are_noticed(path: Path, name: str) -> None:
     if name:
         next((path / "tables").glob(name)).unlink()
-        restart(path, damage="the tables are damaged: cannot open", keys={b"c"}, damages_count=3)
+        restart(path, damage="RocksDB is damaged: cannot open", keys={b"c"}, damages_count=3)
         assert (path / "tables.damaged-1").is_dir()
     else:
         shutil.rmtree(path / "tables")
-        restart(path, damage="lack what the log had before segment 2", keys={b"c"})
+        restart(path, damage="lacks what the log had before segment 2", keys={b"c"})
 
 
 def test_tables_from_an_old_backup_are_noticed(path: Path, tmp_path: Path) -> None:
@@ -117,7 +117,7 @@ def test_tables_from_an_old_backup_are_noticed(path: Path, tmp_path: Path) -> No
     node.stop()
     shutil.rmtree(path / "tables")
     (tmp_path / "backup").rename(path / "tables")
-    restart(path, damage="the tables end at segment 2", keys={b"a", b"b"})
+    restart(path, damage="the data in RocksDB ends at segment 2", keys={b"a", b"b"})
 
 
 def test_a_missing_log_is_noticed(path: Path, tmp_path: Path) -> None:
@@ -174,10 +174,10 @@ def test_tables_that_a_running_node_found_damaged_are_rebuilt(path: Path) -> Non
     write_atomic(state_path(path, TABLES_DAMAGED_NAME), b"Corruption: somewhere")
     node = Node(path)
     assert node.damages == [
-        "the tables are damaged: Corruption: somewhere",
+        "RocksDB is damaged: Corruption: somewhere",
         (
             "404 rows were saved, 0 partitions lost some; "
-            "the old tables are kept in tables.damaged-1 until you delete them"
+            "the old RocksDB files are kept in tables.damaged-1 until you delete them"
         ),
     ]
     assert len(node.keys()) == 403
@@ -246,7 +246,7 @@ def test_an_interrupted_rebuild_of_the_tables_is_finished(path: Path, renamed: i
     if renamed == 1:
         (path / "tables").rename(path / "tables.new")
     node = Node(path)
-    assert node.damages[0] == "the tables are damaged: Corruption: somewhere"
+    assert node.damages[0] == "RocksDB is damaged: Corruption: somewhere"
     assert node.keys() == {b"a", b"b", b"c"}
     assert not node.is_complete
     node.stop()
@@ -260,7 +260,7 @@ def test_the_tables_of_another_node_are_refused(path: Path, tmp_path: Path) -> N
     shutil.copytree(path / "tables", tmp_path / "stolen")
     shutil.rmtree(tmp_path / "other" / "tables")
     (tmp_path / "stolen").rename(tmp_path / "other" / "tables")
-    with pytest.raises(ConfigurationError, match="holds the tables of node"):
+    with pytest.raises(ConfigurationError, match="holds the RocksDB files of node"):
         Node(tmp_path / "other", owner=b"x" * 20)
 
 

@@ -201,7 +201,7 @@ def test_tables_can_be_opened_again_with_their_options_after_a_scan_that_did_not
     tables = Tables(tmp_path, options)
     write_all(tables, [(1, b"%d" % number, b"x") for number in range(100)])
     tables.scan(1, first_hash=0, rows_max=3)
-    with pytest.raises(StorageError, match="open the tables"):
+    with pytest.raises(StorageError, match="open RocksDB"):
         Tables(tmp_path)
     tables.close()
     again = Tables(tmp_path, options)
