@@ -10,11 +10,8 @@ Rule 2: All flushes go through this file. Another flush during the pause would b
 from __future__ import annotations
 
 import math
-import os
 import time
 from collections.abc import Callable
-from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 import trio
@@ -25,18 +22,6 @@ from respkv.storage.disk.tables import Tables
 DELAY_S: Final = 2.0
 """How long a compaction waits for more deletions, and how often `DeadSpace` is asked whether one is due."""
 POLL_S: Final = 0.005
-NICENESS: Final = 5
-"""Beside a busy event loop on the same core, a compaction then gets a quarter of the CPU time instead of half.
-RocksDB's own setting for this would leave it too little to keep up with writes."""
-
-
-def _lower_priority() -> None:
-    """Let requests go before compactions when the cores are busy. RocksDB starts these threads when it is opened."""
-    niceness = os.getpriority(os.PRIO_PROCESS, 0) + NICENESS
-    for thread in Path("/proc/self/task").glob("*"):
-        with suppress(OSError):
-            if (thread / "comm").read_text().startswith("rocksdb:low"):
-                os.setpriority(os.PRIO_PROCESS, int(thread.name), niceness)
 
 
 class Compactions:
@@ -75,7 +60,6 @@ class Compactions:
 
     async def run(self) -> None:
         """Work until cancelled."""
-        _lower_priority()
         while True:
             size_bytes, now = self._tables.size_bytes(), time.monotonic()
             is_full, has_room = self._is_disk_full(), self._free_bytes() > self._tables.compaction_bytes_max(0)

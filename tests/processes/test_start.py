@@ -310,12 +310,3 @@ def test_ipv6_addresses_are_shown_in_brackets(tmp_path: Path) -> None:
             assert node.ask("CLIENT", "KILL", address) == b"OK"
     finally:
         node.kill()
-
-
-def test_compactions_have_a_lower_priority_than_requests_and_flushes(cluster):
-    pid = cluster[0].pid
-    own, found = os.getpriority(os.PRIO_PROCESS, pid), {}
-    for thread in Path(f"/proc/{pid}/task").iterdir():
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-            found[(thread / "comm").read_text().strip()] = os.getpriority(os.PRIO_PROCESS, int(thread.name))
-    assert (found["rocksdb:high"], found["rocksdb:low"]) == (own, min(own + 5, 19))
