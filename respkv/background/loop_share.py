@@ -11,9 +11,10 @@ from __future__ import annotations
 from typing import Final
 
 USUAL_SHARE: Final = 0.1
-STARTUP_SCAN_SHARE: Final = 0.65
-"""While the node scans its tables. It is not ready before that ends, and writes add rows that it has to read."""
-PAYOFF: Final = 4
+STARTUP_SCAN_SHARE: Final = 0.75
+"""While the node scans its tables. It is not ready before that ends, and writes add rows that it has to read. Storing
+those writes in RocksDB also takes a part of this share."""
+PAYOFF: Final = 6
 """Other time counts this many times. So even during a scan, clients can use two thirds of the loop without a debt."""
 BURST_S: Final = 0.3
 """The debt for this much time of clients is never paid. So a burst of requests is not interrupted, and a turn during

@@ -35,7 +35,8 @@ def background_ratio(*, clients_s: float, idle_s: float, is_scanning: bool) -> f
 @pytest.mark.parametrize(("is_scanning", "expected"), [(False, USUAL_SHARE), (True, STARTUP_SCAN_SHARE)])
 def test_the_share_does_not_depend_on_the_length_of_turns(clients_s, is_scanning, expected):
     ratio = background_ratio(clients_s=clients_s, idle_s=0.0, is_scanning=is_scanning)
-    assert ratio == pytest.approx(expected, rel=0.02)
+    # However long their turn was, clients wait for at most `OWED_S_MAX`.
+    assert ratio == pytest.approx(min(expected, OWED_S_MAX / (OWED_S_MAX + clients_s)), rel=0.02)
 
 
 @pytest.mark.parametrize(("is_scanning", "idle_s"), [(False, 0.0002), (True, 0.0006)])
