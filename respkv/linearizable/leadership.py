@@ -45,7 +45,7 @@ from respkv.errors import ClientError, NoMajorityError, NoQuorumError, Outcome, 
 from respkv.ids import NodeId
 from respkv.leader.batching import CommandBatch
 from respkv.leader.executor import Executor
-from respkv.leader.internal_names import BARRIER, ELSEWHERE, WAIT
+from respkv.leader.internal_names import BARRIER, CLOSE, ELSEWHERE, WAIT
 from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job, extra_time_s, is_deletion
 from respkv.linearizable import kept_replies
 from respkv.linearizable.abstention import WRONG_CLOCK, Abstention
@@ -79,6 +79,8 @@ OUTVOTED_S: Final = 0.3
 commands to one of them (rule 5)."""
 DEFERRED_S: Final = 0.005
 """The pause after a batch whose commands all have to wait for an acknowledgement (rule 6 of `consensus.ledgers`)."""
+GATHER_SHARE: Final = 0.25
+"""After closing a series, a leader waits for this share of a round, so that the retries of near nodes share a batch."""
 WRITES_PER_PROPOSAL: Final = 2
 SYNCS_MAX: Final = 3
 """How often a batch fetches the collections that it lacks. No leader writes meanwhile, so one sync is enough unless
@@ -262,9 +264,11 @@ class _Leadership:
             if unheard := waits.unheard_nodes(batch.jobs, since=self._fresh_since):
                 yield from check_nodes(unheard, batch, waits=waits, coordinator=self._coordinator)
             if self.proposer.ballot:
-                began = self._turn.now
+                began, closes_series = self._turn.now, any(job.words[0] == CLOSE for job in batch.jobs)
                 yield from self._decide(batch)
                 self._last_batch_s = self._turn.now - began
+                if closes_series:
+                    yield Pause(self._turn.now + GATHER_SHARE * self._last_batch_s)
         except NoMajorityError as failure:
             follower, is_late = failure.follower, failure.is_late
         else:
@@ -337,7 +341,8 @@ class _Leadership:
         """Read the keys that were not used under this ballot. Commands that still lack a key leave the batch."""
         sharers_count = self._owner.led_shards_count if is_shard(self._group) else 1
         unknown = self.proposer.unknown(batch.keys, sharers_count=sharers_count)
-        if not unknown:
+        # BARRIER and CLOSE use their key only to find the leader.
+        if not unknown or all(job.words[0] in {BARRIER, CLOSE} for job in batch.jobs):
             return
         lacking = yield from self._ask_about(unknown)
         for _ in range(SYNCS_MAX):

@@ -10,7 +10,7 @@ from respkv.placement.ring import BOTH
 from respkv.simulation.clients import Reader
 from respkv.simulation.linearizable_load import LinearizableLoad
 from tests.simulation.listener import Listener
-from tests.simulation.scene import Scene
+from tests.simulation.scene import Scene, both_ways
 
 NAMES = ("ap", "eu", "us")
 SMALL, LARGE = "ap eu us", "ap ap ap eu eu eu us us us"
@@ -230,3 +230,18 @@ def test_pipelined_scripts_take_as_long_as_pipelined_reads() -> None:
         assert replies[1:] == [b"v"] * 50
         took_s.append(scene.world.schedule.now - began)
     assert took_s[1] < 1.5 * took_s[0]
+
+
+@pytest.mark.slow
+def test_commands_in_flight_at_two_nodes_take_six_round_trips_after_the_verdict():
+    """Three are for the ballot, one closes both series, one reads both keys, and one decides both writes."""
+    scene = three_regions("eu eu eu us")
+    scene.run(1)
+    hung = leader(scene)
+    healthy = [index for index in scene.indexes("eu") if index != hung]
+    assert len(healthy) == 2
+    scene.cut(*both_ways(hung, *healthy, *scene.indexes("us")))
+    clients = [scene.send(index, "SELECT 2", f"INCR n{index}") for index in healthy]
+    scene.wait_until(lambda: all(scene.node(index).membership.fitness.unfit for index in healthy), step_s=0.005)
+    scene.run(6.8 * (scene.world.scenario.round_trip_s + scene.world.scenario.jitter_s / 2))
+    assert [client.history.requests[-1].reply for client in clients] == [1, 1]
