@@ -1,7 +1,8 @@
 """The course of a seed with `--gray`, and the checks of service, verdicts and results during its one fault.
 
 - service: healthy nodes serve `INCR` and `LPOP` within 1.2 s, and `GET` and `SET` within 0.25 s. A very slow node loses
-  its keys within 5 s. A hung disk delays commands by less than 4 s.
+  its keys within 5 s. A hung disk delays commands by less than 4 s. Between regions, a linearizable command also has
+  its usual two round trips.
 - verdicts: only the faulty node becomes unfit, or both ends of a faulty link, or any node while all clocks change. If
   all are set forward by more than a day, commands may pause for 2.5 s. None does without a fault, in a long turn with
   heartbeats, with a slow disk, between regions, or beside an earlier release.
@@ -42,6 +43,8 @@ from respkv.versions.clock import CLOCK_AHEAD_MAX_MS
 START_S: Final = 20.0
 PLAIN_PAUSE_S: Final = 0.25
 LEAP_PAUSE_S: Final = 2.5
+USUAL_ROUND_TRIPS: Final = 2
+"""What a linearizable command takes between regions without any fault. That time is no part of the failover."""
 RETURN_S: Final = 30.0
 """Enough for the probation after two relapses."""
 AFTER_RETURN_S: Final = 0.5
@@ -174,6 +177,8 @@ class GrayRun:
         reader.close()
         is_cut_off = self._scenario.gray == "split-regions"
         pause_s = PLAIN_PAUSE_S if is_cut_off and database == self._available else self._promise.pause_s
+        if database == self._linearizable and self._scenario.regions:
+            pause_s += USUAL_ROUND_TRIPS * self._scenario.round_trip_s
         for process in self._near[:3]:
             self._add_probe(process, database, packets.led, pause_s=pause_s)
         if self._scenario.gray.startswith("clock"):

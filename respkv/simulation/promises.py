@@ -24,6 +24,8 @@ from respkv.coordinator.restamping import SLOW_S
 from respkv.databases import is_linearizable, prefix_of
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.types.sorted_sets import SortedSet
+from respkv.engine.forwarding import PASSED_ON_TIMEOUTS
+from respkv.engine.table import find_forwarded
 from respkv.leader.takeovers import DISPUTE_MAX_S
 from respkv.simulation.copies import held_record, newest_record, value_seen
 from respkv.simulation.history import (
@@ -440,6 +442,12 @@ def patience_s(world: World) -> float:
     return 3 * world.settings.request_timeout / 1000 + 0.5
 
 
+def _may_be_repeated(request: Request) -> bool:
+    """Return whether it is a read that runs on the leader of its key."""
+    command = find_forwarded(request.words)
+    return command is not None and not command.is_write and request.words[0] not in {b"GET", b"MGET"}
+
+
 def check_patience(world: World) -> Iterator[str]:
     """Check that every request was answered in time.
 
@@ -455,6 +463,9 @@ def check_patience(world: World) -> Iterator[str]:
         if may_wait and not world.scenario.is_healthy:
             # The wait is sent again after its first leader has failed, and the next one first collects all waits.
             allowed_s += patience_s(world) + DISPUTE_MAX_S
+        elif _may_be_repeated(request) and not world.scenario.is_healthy:
+            # Its wait for the next leader begins when its first attempt has timed out.
+            allowed_s += PASSED_ON_TIMEOUTS * world.settings.request_timeout / 1000
         if "slow-disk" in world.scenario.faults and not WAITS_FOR_THE_DISK.isdisjoint(request.words[:2]):
             allowed_s += 2 * SAVE_S
         if request.words[0] == b"RESPKV" and request.words[1] in CHANGES_THE_RING:

@@ -40,6 +40,7 @@ from respkv.simulation.region_promises import LOCAL_KINDS, Comparisons, check_lo
 from respkv.simulation.replacements import Replacement
 from respkv.simulation.search_walks import Walks
 from respkv.simulation.searches import Searches
+from respkv.simulation.small_steps import has_small_reads
 from respkv.simulation.stock import Stock
 from respkv.simulation.subscribers import Subscribers
 from respkv.simulation.top_keys import TopKeys
@@ -299,9 +300,13 @@ def check_hints_arrive(world: World) -> str:
     """Wait for the delivery of all hints, and return a violation if that takes too long.
 
     Disks stall even after the healing. Above `maxmemory`, a node takes no repair until its freeze has ended, which then
-    takes seconds. That time does not count.
+    takes seconds. That time does not count. With `SMALL_READS` a batch has a single hint, so each one may take a round
+    trip between regions.
     """
     schedule, counted_s = world.schedule, 0.0
+    if world.scenario.regions and has_small_reads(world.scenario):
+        batches_count = max((len(keys) for _, node in world.nodes() for keys in node.hints.rows.values()), default=0)
+        counted_s -= batches_count * world.scenario.round_trip_s
     end = schedule.now + REST_S
     while held := " ".join(f"n{process.index}" for process, node in world.nodes() if node.hints.rows):
         if counted_s >= HINTS_S or schedule.now >= end:

@@ -59,6 +59,10 @@ def purges_early(scenario: Scenario) -> bool:
     return random.Random(f"deleted users {scenario.seed}").random() < 0.5
 
 
+def has_small_reads(scenario: Scenario) -> bool:
+    return scenario.paging is not None and random.Random(f"read sizes {scenario.seed}").random() < 0.25
+
+
 @contextmanager
 def drawn_sizes(scenario: Scenario) -> Iterator[None]:
     """Set the constants that a scenario has drawn."""
@@ -77,7 +81,7 @@ def drawn_sizes(scenario: Scenario) -> Iterator[None]:
         # So `REMOVALS_MIN` is the limit, whatever `maxmemory` is.
         drawn.append((open_collections, "REMOVALS_SHARE", 1 << 30))
         drawn += SMALL_BACKUPS
-        drawn += SMALL_READS if random.Random(f"read sizes {scenario.seed}").random() < 0.25 else ()
+        drawn += SMALL_READS if has_small_reads(scenario) else ()
     usual = [(module, name, getattr(module, name)) for module, name, _ in drawn]
     try:
         for module, name, value in drawn:

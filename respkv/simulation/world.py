@@ -269,6 +269,7 @@ class World:
         return [process for process in found if region in {None, process.region}]
 
     def primaries_of(self, partition: int) -> list[Process]:
-        ring = max((node.cluster.ring for _, node in self.nodes()), key=lambda ring: ring.epoch)
+        """Return them by the newest ring of a running node, or none while all nodes are down."""
+        ring = max((node.cluster.ring for _, node in self.nodes()), key=lambda ring: ring.epoch, default=None)
         index_of = self.index_of
-        return [self.processes[index_of[node]] for node in ring.placements[partition].stored]
+        return [] if ring is None else [self.processes[index_of[node]] for node in ring.placements[partition].stored]

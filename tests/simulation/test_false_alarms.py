@@ -9,7 +9,7 @@ import pytest
 
 from respkv.background.local_node import LocalNode
 from respkv.databases import SPREAD, stored
-from respkv.simulation import promises, verdict
+from respkv.simulation import promises, short_run, verdict
 from respkv.simulation.backups import Backups
 from respkv.simulation.copies import check_startup_scans, comparable
 from respkv.simulation.edits import Edits, _Change
@@ -212,3 +212,40 @@ def test_hints_may_take_longer_only_while_a_full_node_waits_for_a_stalled_disk(m
     monkeypatch.setattr(LocalNode, "has_room", lambda _: scene.world.schedule.now > began + HINTS_S)
     assert check_hints_arrive(scene.world).endswith("n0 still had hints")
     assert scene.world.schedule.now - began == pytest.approx(waited_s, abs=0.3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_small", [True, False])
+def test_hints_get_a_round_trip_each_only_if_the_seed_has_shrunk_their_batches(monkeypatch, is_small):
+    scene = Scene(regions="eu us")
+    scene.process(1).kill()
+    scene.ask(0, *[f"SET k{number} 1" for number in range(50)])
+    scene.wait_until(lambda: sum(map(len, scene.node(0).hints.rows.values())) == 50)
+    monkeypatch.setattr(short_run, "has_small_reads", lambda _: is_small)
+    began = scene.world.schedule.now
+    assert check_hints_arrive(scene.world).endswith("n0 still had hints")
+    assert scene.world.schedule.now - began == pytest.approx(HINTS_S + is_small * 50 * 0.08, abs=0.3)
+
+
+@pytest.mark.parametrize(
+    ("faults", "line", "took_s", "is_late"),
+    [
+        (("cut",), "HKEYS f", 5.0, False),
+        (("cut",), "HKEYS f", 6.0, True),
+        (("cut",), "HDEL f a", 4.0, True),
+        (("cut",), "GET r", 4.0, True),
+        ((), "HKEYS f", 4.0, True),
+    ],
+)
+def test_only_a_read_that_may_be_retried_has_time_for_two_attempts(faults, line, took_s, is_late):
+    world = World(Scenario(seed=1, faults=faults))
+    set_history(world, (100, 100 + took_s, line, None))
+    assert len(list(promises.check_patience(world))) == is_late
+
+
+@pytest.mark.slow
+def test_a_fault_that_aims_at_a_replica_finds_none_while_all_nodes_are_down():
+    scene = Scene(nodes=1)
+    assert scene.world.primaries(b"k") == [scene.process(0)]
+    scene.process(0).kill()
+    assert scene.world.primaries(b"k") == []
