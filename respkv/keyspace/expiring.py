@@ -7,7 +7,7 @@ from typing import Final
 
 from respkv import formats
 from respkv.datatypes.types.deadlines import CUTOFF_RELEASE, changing_deadlines, deadlines_of, first_due
-from respkv.datatypes.types.unexpired import Unexpired
+from respkv.datatypes.types.unexpired import Unexpired, can_remove
 from respkv.keyspace.key_changes import KeyChanges
 from respkv.versions import records
 from respkv.versions.records import FOREVER, HASH, SET, TYPE_AT
@@ -90,9 +90,12 @@ def delete_expired_elements(db: KeyChanges, key: bytes, *, until_ms: int) -> boo
     until_ms = db.rules.elements_until_ms(until_ms)
     if records.elements_due_ms(record) > until_ms:
         return False
+    collection = db.store.open(partition, key)
+    kind = first_due(collection)[1]
+    if not can_remove(collection, kind, until_ms):
+        return False
     db.keep(partition, key)
     collection, version = db.store.open(partition, key), db.next_version(partition, record)
-    kind = first_due(collection)[1]
     ends_step = db.store.elements.cache.begin_removal()
     count = db.rules.delete_expired_elements(collection, version, record=record, until_ms=until_ms, ends_step=ends_step)
     db.store.update(partition, key, collection)

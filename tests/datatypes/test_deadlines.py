@@ -8,12 +8,12 @@ import pytest
 
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.elements import sections
-from respkv.datatypes.types.deadlines import FIELD_DEADLINES
+from respkv.datatypes.types.deadlines import EARLY_KEPT_MS, FIELD_DEADLINES
 from respkv.datatypes.validity import is_well_formed
 from respkv.keyspace import expiring
 from respkv.keyspace.patches import apply, patch_between
 from respkv.keyspace.rules import Decided
-from respkv.versions.records import elements_due_ms, identity
+from respkv.versions.records import elements_due_ms, has_timer, identity
 from tests.support.beside_redis import decoded
 from tests.support.leaders import Peer, exchange
 
@@ -180,3 +180,32 @@ def test_a_deadline_that_overtakes_its_value_waits_for_it(first, lines, cells_ma
     assert one.do("HPTTL k FIELDS 1 f") == [b"100"]
     at(200, one, other)
     assert one.do("HGET k f") == other.do("HGET k f") == [None]
+
+
+def leader_with_an_early_deadline() -> tuple[Peer, Peer]:
+    former, leader = Peer(1), Peer(2)
+    former.do("SADD k kept", "SADDEX k PX 150 MEMBERS 1 known")
+    leader.receive(*former.sent)
+    former.do("SADD k missed")
+    former.do("SPEXPIRE k 100 MEMBERS 1 missed")
+    leader.receive(former.sent[-1])
+    at(200, former, leader)
+    remove_expired(leader)
+    return former, leader
+
+
+def test_a_deadline_that_has_passed_still_waits_for_its_member() -> None:
+    former, leader = leader_with_an_early_deadline()
+    assert not expiring.delete_expired_elements(leader.db, b"k", until_ms=leader.turn.wall_ms)
+    exchange(former, leader)
+    assert decoded(former("SMEMBERS", "k")) == decoded(leader("SMEMBERS", "k")) == [b"kept"]
+    remove_expired(leader)
+    assert not has_timer(leader.whole()[1])
+
+
+def test_a_deadline_whose_member_never_arrives_is_removed_in_the_end() -> None:
+    _, leader = leader_with_an_early_deadline()
+    assert has_timer(leader.whole()[1])
+    at(100 + EARLY_KEPT_MS, leader)
+    remove_expired(leader)
+    assert not has_timer(leader.whole()[1])

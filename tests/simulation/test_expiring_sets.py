@@ -53,3 +53,24 @@ def test_a_replica_counts_rightly_after_a_large_removal() -> None:
     scene.run(6)
     assert scene.ask(1, f"SCARD {key}", f"SMEMBERS {key}") == [1, [b"plain"]]
     assert scene.world.trace.problems == []
+
+
+@pytest.mark.slow
+def test_a_member_expires_although_its_deadline_reaches_the_leader_first() -> None:
+    """The leader has missed the member, and the fallback that holds its hint is down when the deadline passes."""
+    scene = Scene(nodes=5, directives={"read-quorum": "one", "write-quorum": "all", "anti-entropy-interval": "0"})
+    leader, second, _ = scene.world.primaries(b"k")
+    scene.ask(0, "SADD k kept")
+    leader.kill()
+    scene.run(4)
+    assert scene.ask(second.index, "SADD k m") == [1]
+    (fallback,) = [process for process, node in scene.world.nodes() if node.hints.rows]
+    fallback.kill()
+    scene.run(4)
+    assert scene.ask(second.index, "SPEXPIRE k 6000 MEMBERS 1 m") == [[1]]
+    leader.start()
+    scene.run(10)
+    fallback.start()
+    scene.run(5)
+    scene.wait_for_rest()
+    assert scene.ask(second.index, "SMEMBERS k") == [[b"kept"]]
