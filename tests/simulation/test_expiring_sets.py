@@ -74,3 +74,25 @@ def test_a_member_expires_although_its_deadline_reaches_the_leader_first() -> No
     scene.run(5)
     scene.wait_for_rest()
     assert scene.ask(second.index, "SMEMBERS k") == [[b"kept"]]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("expire", "persist"),
+    [("SPEXPIRE k 12000 MEMBERS 1 m", "SPERSIST k MEMBERS 1 m"), ("PEXPIRE k 12000", "PERSIST k")],
+)
+def test_a_leader_that_has_missed_a_persist_removes_nothing_while_the_hint_is_down(expire: str, persist: str) -> None:
+    scene = Scene(nodes=5, directives={"read-quorum": "one", "write-quorum": "all", "anti-entropy-interval": "0"})
+    leader, second, _ = scene.world.primaries(b"k")
+    scene.ask(0, "SADD k kept m", expire)
+    leader.kill()
+    scene.run(4)
+    assert scene.ask(second.index, persist) in ([1], [[1]])
+    (fallback,) = [process for process, node in scene.world.nodes() if node.hints.rows]
+    fallback.kill()
+    leader.start()
+    scene.run(12)
+    fallback.start()
+    scene.run(5)
+    scene.wait_for_rest()
+    assert scene.ask(second.index, "SCARD k") == [2]

@@ -30,6 +30,7 @@ from typing import Final
 from respkv.background.pace import KEEPING_UP, Arrears
 from respkv.background.rows import RowReader, Rows
 from respkv.cluster.gossip import Membership
+from respkv.config.quorums import Quorums
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.route_table import RouteTable
 from respkv.databases import is_linearizable
@@ -96,9 +97,9 @@ class _Deletion(Job):
 
     __slots__ = ("_then",)
 
-    def __init__(self, run: Run, key: bytes, then: Callable[[bytes, bytes], None]) -> None:
+    def __init__(self, run: Run, key: bytes, then: Callable[[bytes, bytes], None], quorum: Quorums | None) -> None:
         """`then` is called with the key and the reply."""
-        super().__init__(run, [EXPIRED, key], [key], is_write=True, is_blind=False, resp=2, quorum=None)
+        super().__init__(run, [EXPIRED, key], [key], is_write=True, is_blind=False, resp=2, quorum=quorum)
         self._then = then
 
     def finish(self) -> None:
@@ -342,9 +343,24 @@ class Expiry:
             return known_ms or expiring.next_element_expiry_ms(self._executor.keyspace, key)
         # After an error it is tried again when the key comes up next.
         with suppress(ClientError):
-            self._executor.submit(_Deletion(self._delete, key, self._deleted))
+            self._executor.submit(_Deletion(self._delete, key, self._deleted, self._deletion_quorum(partition)))
             self._deleting.add(key)
         return NEVER_MS
+
+    def _deletion_quorum(self, partition: int) -> Quorums | None:
+        """Return the quorum for the version check before a deletion, or None for the usual one.
+
+        An unreachable fallback may hold the hints of a write that has extended the expiry. R replicas can then all lack
+        that write, so all current replicas are asked.
+        """
+        table = self._coordinator.table
+        route = table.routes[partition]
+        current_count = route.spread_count + route.local_confirms
+        if route.is_linearizable or not table.sloppy or current_count <= route.quorum.r:
+            return None
+        if table.near <= table.reachable:
+            return None
+        return table.quorums(partition)._replace(r=max(current_count - route.spare, 1))
 
     def _delete(self, db: Keyspace, words: list[bytes]) -> bytes:
         if self._may_miss_writes(db.partition(words[1])):
