@@ -44,11 +44,14 @@ WORKERS = {
 
 
 @contextlib.contextmanager
-def running(words: Sequence[str], *, node: NodeProcess, log: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a client of a node in the directory of its log."""
+def running(
+    words: Sequence[str], *, node: NodeProcess, log: Path, pause_s: float = 0.0
+) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a client of a node in the directory of its log. Celery and BullMQ add jobs every `pause_s`."""
     url = f"redis://{HOST}:{node.port}/{DATABASE}"
     inherited = {name: value for name, value in os.environ.items() if not name.startswith(("CELERY_", "RQ_"))}
     own = {"REDIS_URL": url, "RQ_REDIS_URL": url, "PYTHONPATH": str(ROOT), "NODE_PATH": str(NODE_MODULES)}
+    own["PAUSE_S"] = str(pause_s)
     # Compiling the libraries takes most of their start, so the processes share their bytecode.
     own |= {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(log.parent.parent / "bytecode")}
     with log.open("wb") as output:
@@ -64,13 +67,23 @@ def running(words: Sequence[str], *, node: NodeProcess, log: Path) -> Iterator[s
 class Application:
     """The worker and the producer of one library."""
 
-    def __init__(self, name: str, stack: contextlib.ExitStack, *, folder: Path, nodes: Sequence[NodeProcess]) -> None:
+    def __init__(
+        self,
+        name: str,
+        stack: contextlib.ExitStack,
+        *,
+        folder: Path,
+        nodes: Sequence[NodeProcess],
+        pause_s: float = 0.0,
+    ) -> None:
         self.name = name
         self._runs = folder / f"{name}.runs"
         self._runs.touch()
         self._worker_log, self._producer_log = folder / f"{name}-worker.log", folder / f"{name}-producer.log"
         self._worker = stack.enter_context(running(WORKERS[name], node=nodes[0], log=self._worker_log))
-        self._producer = stack.enter_context(running(PRODUCERS[name], node=nodes[1], log=self._producer_log))
+        self._producer = stack.enter_context(
+            running(PRODUCERS[name], node=nodes[1], log=self._producer_log, pause_s=pause_s)
+        )
 
     def runs(self) -> Counter[int]:
         """Return how often each job has run."""

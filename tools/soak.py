@@ -1,6 +1,7 @@
 """Run a cluster for a long time, and check that nothing grows.
 
 python tools/soak.py --minutes 60 --rate 200             # the mixed run
+python tools/soak.py --applications --rate 200           # 30 minutes, with job queues and a fault each minute
 python tools/soak.py --expiry                            # 30 minutes, 10,000 short-lived keys a second
 python tools/soak.py --down --minutes 10 --rate 4000 --ttl 2 --counters 50
 python tools/soak.py --down --minutes 10 --rate 4000 --evict 4mb
@@ -9,6 +10,9 @@ The mixed run keeps four times `maxmemory` on each node, in all types, with miss
 Nodes join, leave, restart and pause. It fails if a read is wrong, if memory, threads, files or disk space grow in its
 second half, or if a node exceeds the formula for memory. A slow machine only makes it longer.
 At its end it counts the failovers, and prints the log line of each that no signal of its own explains.
+
+--applications uses all kinds of databases, and adds Celery, BullMQ and a change stream. Nodes are killed, pause and
+hang, and none joins or leaves.
 
 --expiry checks that expiry and reaping keep up with a high rate, and needs the machine for itself.
 
@@ -25,10 +29,10 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from tools.soaking import expiry, mixed
+from tools.soaking import applications, expiry, mixed
 
 MIXED_RATE, EXPIRY_RATE = 1000, 10_000
-MIXED_DEFAULTS = {"maxmemory": "16mb"}
+MIXED_DEFAULTS = {"maxmemory": "16mb", "applications": False}
 EXPIRY_DEFAULTS = {"counters": 0, "pause_every": 30.0}
 
 
@@ -38,6 +42,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--minutes", type=float, default=30.0, help="how long the load runs (default: 30)")
     add("--rate", type=int, help=f"operations a second (default: {MIXED_RATE}, with --expiry {EXPIRY_RATE})")
     add("--maxmemory", metavar="SIZE", help="of each node in the mixed run; the data grows with it (default: 16mb)")
+    add("--applications", action="store_true", default=None, help="add job queues and frequent faults (see above)")
     add("--ttl", type=float, default=20.0, help="how many seconds a short-lived key lives (default: 20)")
     add("--nodes", type=int, default=3, help="default: 3")
     add("--pause", type=float, default=1.3, help="seconds of a pause, or 0 for none (default: 1.3)")
@@ -78,7 +83,9 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
 def main() -> int:
     options = parse(sys.argv[1:])
     with tempfile.TemporaryDirectory() as name:
-        failures = (expiry if options.expiry else mixed).run(options, (options.keep or Path(name)).resolve())
+        folder = (options.keep or Path(name)).resolve()
+        kind = applications.ApplicationsRun if options.applications else mixed.MixedRun
+        failures = expiry.run(options, folder) if options.expiry else mixed.run(options, folder, kind)
     print("FAILED: " + "; ".join(failures) if failures else "ok")
     return int(bool(failures))
 

@@ -97,6 +97,7 @@ class Operation(NamedTuple):
     """Checks the last reply."""
     after_error: Callable[[], None] = lambda: None
     expected: str = ""
+    after_success: Callable[[], None] = lambda: None
 
 
 def _now_ms() -> int:
@@ -107,16 +108,26 @@ class Client:
     """One connection at a time, to any of the nodes that `nodes` returns."""
 
     def __init__(
-        self, index: int, *, keys_count: int, ttl_s: float, nodes: Callable[[], Sequence[NodeProcess]], tally: Tally
+        self,
+        index: int,
+        *,
+        keys_count: int,
+        ttl_s: float,
+        nodes: Callable[[], Sequence[NodeProcess]],
+        tally: Tally,
+        database: int = 0,
     ) -> None:
+        self.database = database
         self._index, self._ttl_ms, self._nodes, self._tally = index, int(1000 * ttl_s), nodes, tally
         self._random = Random(index)
         self.keys = [Key(f"key:{index}:{n}", kind_of(n), 1 + n % DELETE_EVERY) for n in range(keys_count)]
         self.abandoned_count = 0
-        """The keys of rule 1. A late write can bring each of them back."""
+        """The keys that were replaced after a failed write. A late write can bring each of them back."""
         self._retries: deque[Operation] = deque()
         """What has to succeed before any other operation is sent."""
         self._short_lived: deque[tuple[str, int]] = deque(maxlen=10_000)
+        """The names and deadlines of acknowledged keys. Each is also a member of the set `_members`."""
+        self._members = f"members:{index}"
         self._numbers = itertools.count()
         self._wire: Wire | None = None
         self._node_name, self._connected_at = "", 0.0
@@ -170,7 +181,9 @@ class Client:
             number = int(self._random.random() * len(self.keys) * (HOT_KEYS if is_hot else 1))
             if share >= READS + WRITES:
                 name = f"once:{self._index}:{next(self._numbers)}"
-                operations[name] = self._miss(name) if share < READS + WRITES + MISSES else self._write_expiring(name)
+                operations[name] = (
+                    self._read_expiring(name) if share < READS + WRITES + MISSES else self._write_expiring(name)
+                )
             elif number not in operations:
                 operations[number] = (self._read if share < READS else self._write)(self.keys[number])
         return list(operations.values())
@@ -208,14 +221,25 @@ class Client:
 
     def _write_expiring(self, name: str) -> Operation:
         at_ms = _now_ms() + self._ttl_ms
-        self._short_lived.append((name, at_ms))
-        return Operation([("SET", name, text(name, 0, SHORT_LIVED_BYTES), "PXAT", at_ms)])
+        commands: list[Command] = [
+            ("SET", name, text(name, 0, SHORT_LIVED_BYTES), "PXAT", at_ms),
+            ("SADDEX", self._members, "PXAT", at_ms, "MEMBERS", 1, name),
+        ]
+        return Operation(commands, after_success=lambda: self._short_lived.append((name, at_ms)))
 
-    def _miss(self, name: str) -> Operation:
-        """Read a key that has expired, or else one that never existed."""
+    def _read_expiring(self, name: str) -> Operation:
+        """Read a key or a member that has expired. If there is none, read a live one, or one that never existed."""
+        at_ms = 0
         if self._short_lived and self._short_lived[0][1] + CLOCK_SLACK_MS < _now_ms():
             name, _ = self._short_lived.popleft()
-        return Operation([("GET", name)], lambda reply: reply is None, expected="no key")
+        elif self._short_lived and self._random.random() < 1 / 2:
+            name, at_ms = self._random.choice(self._short_lived)
+        command: Command = ("GET", name) if self._random.random() < 1 / 2 else ("SISMEMBER", self._members, name)
+        if not at_ms:
+            return Operation([command], lambda reply: not reply, expected="nothing")
+        return Operation(
+            [command], lambda reply: bool(reply) or _now_ms() + CLOCK_SLACK_MS > at_ms, expected=f"it until {at_ms}"
+        )
 
     def _connection(self) -> Wire:
         if time.monotonic() - self._connected_at > CONNECTION_S:
@@ -224,6 +248,8 @@ class Client:
             node = self._random.choice(self._nodes())
             self._node_name, self._connected_at = node.name, time.monotonic()
             self._wire = node.connect(timeout_s=REPLY_S)
+            if (reply := self._wire.ask("SELECT", self.database)) != b"OK":
+                raise ConnectionError(f"SELECT has failed: {reply}")
         return self._wire
 
     def _send(self, operations: list[Operation]) -> int:
@@ -255,4 +281,5 @@ class Client:
             self._tally.note(fault=f"{self._node_name}: {operation.commands[-1]!r:.200}: {found}")
         else:
             self._tally.note()
+            operation.after_success()
         return True

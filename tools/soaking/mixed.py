@@ -7,9 +7,9 @@ longer, and the quarters stay comparable. No check depends on a rate or a latenc
   streams, JSON documents, hashes that scripts use, and a few large hashes. A third of the values are the fields of one
   hash, which is larger than `maxmemory`. All keys are written before the first sample, and their number and size stay
   level.
-- Load: `--rate` operations a second: 45 % reads, 30 % changes and deletions, 15 % misses, and 10 % new keys that
-  expire. The clients move from node to node. Quorums are strict, so each read has one right answer.
-- Faults: In each *round* of about five minutes, a node joins, the third node restarts after SIGTERM and after SIGKILL,
+- Load: `--rate` operations a second: 45 % reads, 30 % changes and deletions, 15 % misses, and 10 % new keys and
+  set members that expire. The clients move from node to node. Quorums are strict, so each read has one right answer.
+- Faults: In each *round* of up to five minutes, a node joins, the third node restarts after SIGTERM and after SIGKILL,
   the new node leaves and is forgotten, and a node is paused. The first two nodes never restart, so a leak adds up in
   them.
 - Archive: All nodes upload to a directory, with a retention of half a round. The log, the cache of the tables and
@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import math
 import os
 import shlex
 import subprocess
@@ -30,6 +31,7 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
+from typing import ClassVar
 
 from respkv.config.memory import resident_bytes_max
 from tools.cluster.harness import ROOT, Cluster, NodeProcess, running_cluster
@@ -44,7 +46,6 @@ CLIENTS = 3
 REPLICAS = 3
 DATA_TIMES_MAXMEMORY = 4
 """The size of the values on each of the first nodes. With the node that joins, each has a quarter less."""
-ROUND_S = 300.0
 REAPING_LAG_S = 30.0
 REAPING_S_MAX = 120.0
 SAMPLE_S_MAX = 5.0
@@ -93,18 +94,29 @@ def _finish(futures: Iterable[Future[None]]) -> None:
 class MixedRun:
     """The phases of a run, in this order: `fill`, `play` and `judge`."""
 
+    ROUNDS: ClassVar[type[Rounds]] = Rounds
+    DATABASES: ClassVar[tuple[int, ...]] = (0,) * CLIENTS
+    """The database of each client."""
+
     def __init__(self, options: argparse.Namespace, cluster: Cluster, *, archive: Path) -> None:
         self._options, self._cluster, self._archive = options, cluster, archive
         self._tally = Tally()
         self._watch = Watch(cluster, archive=archive, tally=self._tally)
-        self._rounds = Rounds(cluster, pause_s=options.pause, before_stop=self._watch.note_peak)
+        self._rounds = self.ROUNDS(cluster, pause_s=options.pause, before_stop=self._watch.note_peak)
         self._maxmemory = self._setting("maxmemory")
         assert self._maxmemory, "the mixed run needs a maxmemory above 0"
         data_bytes = DATA_TIMES_MAXMEMORY * self._maxmemory * options.nodes / REPLICAS
         keys_count = int(data_bytes / KEY_BYTES / (1 - 1 / DELETE_EVERY) / CLIENTS)
         self._clients = [
-            Client(index, keys_count=keys_count, ttl_s=options.ttl, nodes=self._serving, tally=self._tally)
-            for index in range(CLIENTS)
+            Client(
+                index,
+                keys_count=keys_count,
+                ttl_s=options.ttl,
+                nodes=self._serving,
+                tally=self._tally,
+                database=database,
+            )
+            for index, database in enumerate(self.DATABASES)
         ]
         self._events_count = 0
         self._limit_bytes = resident_bytes_max(
@@ -125,9 +137,21 @@ class MixedRun:
             while wire.reply():
                 self._events_count += 1
 
-    def _live_keys_count(self) -> int:
-        """The fields of the huge hash count as one."""
-        return 1 + sum(key.exists and key.kind is not FIELD for client in self._clients for key in client.keys)
+    def _further_jobs(self) -> list[Callable[..., None]]:
+        """Return what else runs beside the clients, each in a thread, until its argument `ended` is set."""
+        return []
+
+    def _wait_expired(self, database: int) -> None:
+        clients = [client for client in self._clients if client.database == database]
+        # The fields of the huge hash count as one key.
+        live_count = 1 + sum(key.exists and key.kind is not FIELD for client in clients for key in client.keys)
+        sizes = range(live_count, live_count + sum(client.abandoned_count for client in clients) + 1)
+        print(
+            f"# waiting for the last keys to expire: db{database} has to have {sizes[0]:,} to {sizes[-1]:,}", flush=True
+        )
+        with self._cluster[0].connect() as wire:
+            wire.ask("SELECT", database)
+            self._rounds.wait("DBSIZE counts the keys that live", lambda: wire.ask("DBSIZE") in sizes)
 
     def fill(self) -> None:
         count = sum(key.exists for client in self._clients for key in client.keys)
@@ -143,9 +167,10 @@ class MixedRun:
         options, ended = self._options, threading.Event()
         sample_s = min(SAMPLE_S_MAX, rounds_in_quarter * round_s / SAMPLES_IN_QUARTER_MIN)
         watch = partial(self._watch.run, self._rounds.lasting, every_s=sample_s, show_every_s=options.show_every)
-        jobs = [partial(client.run, rate=options.rate / CLIENTS) for client in self._clients]
+        jobs = self._further_jobs()
+        jobs += [watch, *(partial(client.run, rate=options.rate / CLIENTS) for client in self._clients)]
         _start([self._count_events])
-        futures = _start(partial(job, ended=ended) for job in (*jobs, watch))
+        futures = _start(partial(job, ended=ended) for job in jobs)
         try:
             for quarter in range(QUARTERS):
                 self._watch.begin_quarter(quarter)
@@ -198,10 +223,9 @@ class MixedRun:
     def _check_end(self) -> None:
         print("# reading all keys", flush=True)
         _finish(_start(client.read_all for client in self._clients))
-        rounds, live_count = self._rounds, self._live_keys_count()
-        sizes = range(live_count, live_count + sum(client.abandoned_count for client in self._clients) + 1)
-        print(f"# waiting for the last keys to expire: DBSIZE has to be {sizes[0]:,} to {sizes[-1]:,}", flush=True)
-        rounds.wait("DBSIZE counts the keys that live", lambda: self._cluster[0].ask("DBSIZE") in sizes)
+        rounds = self._rounds
+        for database in sorted(set(self.DATABASES)):
+            self._wait_expired(database)
         print("# waiting for the last tombstones to be reaped", flush=True)
         rounds.wait("all tombstones are reaped", lambda: not any(map(count_tombstones, rounds.serving)))
         rounds.wait(
@@ -218,17 +242,17 @@ class MixedRun:
         assert done.returncode == 0, f"respkv archive --verify has failed:\n{done.stdout}{done.stderr}"
 
 
-def run(options: argparse.Namespace, folder: Path) -> list[str]:
+def run(options: argparse.Namespace, folder: Path, kind: type[MixedRun]) -> list[str]:
     """Return what has failed."""
     quarter_s = 60 * options.minutes / QUARTERS
-    rounds_in_quarter = max(1, round(quarter_s / ROUND_S))
+    rounds_in_quarter = math.ceil(quarter_s / kind.ROUNDS.ROUND_S_MAX)
     round_s, archive = quarter_s / rounds_in_quarter, folder / "archive"
     archive.mkdir(parents=True)
     directives = _directives(options, archive=archive, round_s=round_s)
     failures: list[str] = []
     try:
         with running_cluster(folder, count=options.nodes, directives=directives) as cluster:
-            soak = MixedRun(options, cluster, archive=archive)
+            soak = kind(options, cluster, archive=archive)
             try:
                 soak.fill()
                 soak.play(rounds_in_quarter=rounds_in_quarter, round_s=round_s)

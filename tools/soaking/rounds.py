@@ -11,6 +11,7 @@ import shutil
 import signal
 import time
 from collections.abc import Callable, Iterator
+from typing import ClassVar
 
 from tools.cluster.harness import Cluster, NodeProcess, wait_until
 from tools.cluster.wire import is_error
@@ -19,10 +20,14 @@ from tools.soaking.failovers import Fault
 STEP_S_MAX = 1200.0
 """A step that takes longer is stuck, even on a slow machine."""
 POLL_S = 1.0
+OUTAGE_S = 10.0
+"""How long a node of `Failures` hangs, or stays down. The others declare it down meanwhile."""
 
 
 class Rounds:
     """Plays the rounds, and knows which nodes have to be running."""
+
+    ROUND_S_MAX: ClassVar[float] = 300.0
 
     def __init__(self, cluster: Cluster, *, pause_s: float, before_stop: Callable[[NodeProcess], None]) -> None:
         self._cluster, self._pause_s, self._before_stop = cluster, pause_s, before_stop
@@ -35,11 +40,11 @@ class Rounds:
         self.faults: list[Fault] = []
 
     def play(self, seconds: float) -> None:
-        """Play a round. Each step has a quarter of the time, or as long as it needs.
+        """Play a round. Each step has an equal share of the time, or as long as it needs.
 
         So the round always ends with a quiet time, in which the nodes clean up and reap.
         """
-        steps = (self._join, self._restart, self._leave, self._pause)
+        steps = self._steps()
         for step in steps:
             began = time.monotonic()
             if done := step():
@@ -48,6 +53,10 @@ class Rounds:
                 self._check_running()
                 time.sleep(min(left_s, POLL_S))
         self._count += 1
+
+    def _steps(self) -> list[Callable[[], str]]:
+        """Return the steps of a round. Each returns what it has done."""
+        return [self._join, self._restart, self._leave, self._pause]
 
     def wait(self, what: str, condition: Callable[[], object]) -> None:
         """Wait for a condition. Raises AssertionError if it takes too long, or if a node ends meanwhile."""
@@ -133,12 +142,34 @@ class Rounds:
         return f"{node.name} has left"
 
     def _pause(self) -> str:
-        if not self._pause_s:
+        return self._suspend(self.serving[self._count % len(self.serving)], self._pause_s)
+
+    def _suspend(self, node: NodeProcess, seconds: float) -> str:
+        if not seconds:
             return ""
-        node = self.serving[self._count % len(self.serving)]
         with self._noting(node, "a pause"):
             node.signal(signal.SIGSTOP)
-            time.sleep(self._pause_s)
+            time.sleep(seconds)
             node.signal(signal.SIGCONT)
         self._wait_steady()
-        return f"{node.name} was paused"
+        return f"{node.name} was paused for {seconds:g} s"
+
+
+class Failures(Rounds):
+    """In each round the last node is killed. Then it hangs and the second node is paused, or the other way round."""
+
+    ROUND_S_MAX = 180.0
+
+    def _steps(self) -> list[Callable[[], str]]:
+        victims = self._restarting, self._cluster[1]
+        hanging, paused = victims[::-1] if self._count % 2 else victims
+        return [self._kill, lambda: self._suspend(hanging, OUTAGE_S), lambda: self._suspend(paused, self._pause_s)]
+
+    def _kill(self) -> str:
+        node = self._restarting
+        self.stop(node, is_killed=True)
+        time.sleep(OUTAGE_S)
+        node.start()
+        self.serving += (node,)
+        self._wait_steady()
+        return f"{node.name} has restarted after SIGKILL"

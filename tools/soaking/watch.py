@@ -58,7 +58,7 @@ def measure_node(node: NodeProcess) -> dict[str, float]:
     # On a slow machine, INFO can time out. The sample then lacks these figures.
     with contextlib.suppress(OSError):
         figures["tombstones"] = count_tombstones(node)
-        figures["keys"] = int(node.info("keyspace").get("db0", "keys=0").split(",")[0].removeprefix("keys="))
+        figures["keys"] = sum(int(line.split(",")[0].removeprefix("keys=")) for line in node.info("keyspace").values())
     return figures
 
 

@@ -1,6 +1,7 @@
 // A producer for BullMQ, or its worker with the argument `worker`. Any error ends the process.
 const assert = require("node:assert");
 const { appendFileSync, existsSync } = require("node:fs");
+const { setTimeout } = require("node:timers/promises");
 const { Queue, QueueEvents, Worker } = require("bullmq");
 
 const BATCH = 10;
@@ -25,6 +26,8 @@ async function produce() {
     const numbers = Array.from({ length: BATCH }, (_, index) => count + index);
     const jobs = await Promise.all(numbers.map((number) => queue.add("double", number)));
     for (const job of jobs) assert.equal(await job.waitUntilFinished(events, PATIENCE_MS), 2 * job.data);
+    await Promise.all(jobs.map((job) => job.remove()));
+    await setTimeout(1000 * process.env.PAUSE_S);
   }
   console.log(String(count));
   await Promise.all([events.close(), queue.close()]);

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from pathlib import Path
 
 from celery import Celery
@@ -24,7 +25,9 @@ def main() -> None:
         for number, result in results.items():
             # This waits for a published message, which has to survive the leader too.
             assert result.get(timeout=PATIENCE_S) == 2 * number, f"job {number} is {result.state}"
+            result.forget()
         count += BATCH
+        time.sleep(float(os.environ["PAUSE_S"]))
     print(count)
 
 
