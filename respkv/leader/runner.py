@@ -29,7 +29,7 @@ from respkv.leader.batching import (
 )
 from respkv.leader.blocked import BlockedCommands
 from respkv.leader.host import CommandHost
-from respkv.leader.internal_names import ELSEWHERE, WAIT
+from respkv.leader.internal_names import BARRIER, CLOSE, ELSEWHERE, WAIT
 from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, RESTARTS_MAX, Job, is_deletion
 from respkv.leader.notifications import EXPIRED
 from respkv.leader.summaries import Summaries
@@ -278,7 +278,7 @@ class CommandRunner:
     def _delete_expired(self, job: Job) -> None:
         """Delete the expired keys of a command, so that no later leader with a slower clock sees them again."""
         keyspace = self._keyspace
-        for key in job.keys if job.words[0] != EXPIRED else ():
+        for key in _keys_to_expire(job):
             if keyspace.delete_expired(key):
                 keyspace.end()
                 if keyspace.observer is not None:
@@ -291,7 +291,7 @@ class CommandRunner:
         A reserved key stays as it is. Otherwise a script that takes long would have to start again and again.
         """
         keyspace = self._keyspace
-        for key in job.keys if job.words[0] != EXPIRED else ():
+        for key in _keys_to_expire(job):
             if key not in self._reservations.reserved:
                 is_final = expiring.make_expiry_final(keyspace, key, keyspace.features)
                 if keyspace.events:
@@ -322,3 +322,8 @@ class CommandRunner:
             undo.run()
             raise
         return reply
+
+
+def _keys_to_expire(job: Job) -> list[bytes]:
+    """BARRIER and CLOSE have a key only to find the leader, whose copy of that key may be outdated."""
+    return [] if job.words[0] in {EXPIRED, BARRIER, CLOSE} else job.keys

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from respkv.databases import key_of_group
 from respkv.datatypes.elements import sections
 from respkv.repair.anti_entropy import collection_sync
 from respkv.simulation.clients import Reader
 from tests.simulation.ballot_scene import PREFIX, BallotScene, Message
+from tests.simulation.scene import Scene
 
 PAUSE_S_MAX = 0.4
 
@@ -136,3 +138,21 @@ def test_a_leader_whose_clock_is_wrong_lets_the_next_one_lead():
     assert queue.leaders() == [second]
     scene.skew(first, 800)
     scene.wait_until(lambda: queue.leaders() == [first])
+
+
+@pytest.mark.slow
+def test_a_takeover_does_not_expire_the_key_with_the_empty_name_by_an_outdated_copy():
+    """Internal commands use that key to find the leader, which does not read it from a majority for them."""
+    scene = Scene(nodes=3, linearizable=2, directives={"anti-entropy-interval": "0", "max-hint-window": "1"})
+    leader, other, _ = scene.world.primaries(key_of_group(2))
+    client = scene.send(other.index, "SELECT 2")
+    scene.run(0.1)
+    assert client.ask([b"SET", b"", b"v", b"PX", b"8000"]) == [b"OK"]
+    scene.run(2)
+    leader.kill()
+    scene.run(5)
+    assert client.ask([b"PERSIST", b""]) == [1]
+    scene.run(4)
+    leader.start()
+    scene.run(15)
+    assert client.ask([b"GET", b""]) == [b"v"]
