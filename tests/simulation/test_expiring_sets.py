@@ -6,7 +6,8 @@ import pytest
 
 from respkv.datatypes.elements import sections
 from respkv.simulation.expiring_sets import EARLY_MS, LATE_MS
-from tests.simulation.scene import Scene
+from tests.simulation.scene import Scene, both_ways
+from tests.support.leaders import Peer
 
 
 def play_across_a_cut(scene: Scene, first: str, second: str) -> list[object]:
@@ -81,10 +82,11 @@ def test_a_member_expires_although_its_deadline_reaches_the_leader_first() -> No
     ("expire", "persist"),
     [("SPEXPIRE k 12000 MEMBERS 1 m", "SPERSIST k MEMBERS 1 m"), ("PEXPIRE k 12000", "PERSIST k")],
 )
-def test_a_leader_that_has_missed_a_persist_removes_nothing_while_the_hint_is_down(expire: str, persist: str) -> None:
+@pytest.mark.parametrize("count", [1, 3000])
+def test_a_leader_that_has_missed_a_persist_removes_nothing_while_the_hint_is_down(expire, persist, count) -> None:
     scene = Scene(nodes=5, directives={"read-quorum": "one", "write-quorum": "all", "anti-entropy-interval": "0"})
     leader, second, _ = scene.world.primaries(b"k")
-    scene.ask(0, "SADD k kept m", expire)
+    scene.ask(0, "SADD k m " + " ".join(map(str, range(count))), expire)
     leader.kill()
     scene.run(4)
     assert scene.ask(second.index, persist) in ([1], [[1]])
@@ -95,4 +97,35 @@ def test_a_leader_that_has_missed_a_persist_removes_nothing_while_the_hint_is_do
     fallback.start()
     scene.run(5)
     scene.wait_for_rest()
-    assert scene.ask(second.index, "SCARD k") == [2]
+    assert scene.ask(second.index, "SCARD k") == [1 + count]
+
+
+@pytest.mark.slow
+def test_clients_do_not_wait_for_the_third_replica_that_an_expiry_asks() -> None:
+    scene = Scene(nodes=5)
+    leader, _, silent = replicas = scene.world.primaries(b"{k}")
+    next(each for each in scene.world.processes if each not in replicas).kill()
+    scene.run(15)
+    for number in range(30):
+        scene.ask(leader.index, f"SADD {{k}}{number} m", f"PEXPIRE {{k}}{number} {1000 + 50 * number}")
+    scene.run(1)
+    scene.cut(*both_ways(silent.index, *[index for index in range(5) if index != silent.index]))
+    for number in range(1, 50):
+        replies, took_s = scene.timed(leader.index, "INCR {k}n")
+        assert (replies, took_s < 0.25) == ([number], True)
+        scene.run(0.02)
+
+
+@pytest.mark.slow
+def test_a_deadline_that_waits_for_its_member_does_not_keep_later_members_between_regions() -> None:
+    scene, lost = Scene(regions="eu us"), Peer(9)
+    lost.at(scene.node(0).cluster.turn.wall_ms)
+    lost.clock.last = scene.node(0).clock.last
+    lost.do("SADD k missed")
+    lost.do("SPEXPIRE k 100 MEMBERS 1 missed")
+    scene.ask(0, "SADD k kept")
+    for _, node in scene.world.nodes():
+        node.store.merge_pairs(list(lost.sent[-1]))
+    scene.run(3)
+    scene.ask(0, "SADDEX k PX 3000 MEMBERS 1 later")
+    scene.wait_until(lambda: scene.node(0).executor.keyspace.statistics.expired_fields_total == 1, within_s=15)

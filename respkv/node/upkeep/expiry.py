@@ -34,6 +34,7 @@ from respkv.config.quorums import Quorums
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.route_table import RouteTable
 from respkv.databases import is_linearizable
+from respkv.datatypes.elements.causal_context import context_of
 from respkv.errors import ClientError
 from respkv.ids import NodeId
 from respkv.keyspace import expiring
@@ -48,10 +49,10 @@ from respkv.node.upkeep.sweep_pace import CYCLE_MS, LEAD_MS, SweepPace
 from respkv.pubsub.tracking import Tracking
 from respkv.regions.arrivals import FarArrivals
 from respkv.repair.rebuilding.lowest_quorums import LowestQuorums
-from respkv.resp.writer import ONE, ZERO
+from respkv.resp.writer import OK, ONE, ZERO
 from respkv.storage.key_counts import entry_bytes, first_due_ms
 from respkv.storage.timetables import NEVER_MS, TICK_MS, tick_of
-from respkv.transport.steps import Pause, Steps
+from respkv.transport.steps import Pause, Read, Steps
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
     EXPIRY_AT,
@@ -59,6 +60,7 @@ from respkv.versions.records import (
     elements_due_ms,
     expiry_of,
     hidden_from_ms,
+    identity,
     is_collection,
     is_timed,
 )
@@ -97,9 +99,9 @@ class _Deletion(Job):
 
     __slots__ = ("_then",)
 
-    def __init__(self, run: Run, key: bytes, then: Callable[[bytes, bytes], None], quorum: Quorums | None) -> None:
+    def __init__(self, run: Run, key: bytes, then: Callable[[bytes, bytes], None]) -> None:
         """`then` is called with the key and the reply."""
-        super().__init__(run, [EXPIRED, key], [key], is_write=True, is_blind=False, resp=2, quorum=quorum)
+        super().__init__(run, [EXPIRED, key], [key], is_write=True, is_blind=False, resp=2, quorum=None)
         self._then = then
 
     def finish(self) -> None:
@@ -341,14 +343,35 @@ class Expiry:
             self._tracking.expired(key)
             known_ms = self._overdue_elements.known_next_ms(key, record, self._turn.wall_ms)
             return known_ms or expiring.next_element_expiry_ms(self._executor.keyspace, key)
-        # After an error it is tried again when the key comes up next.
-        with suppress(ClientError):
-            self._executor.submit(_Deletion(self._delete, key, self._deleted, self._deletion_quorum(partition)))
+        if (quorum := self._wider_quorum(partition)) is None:
+            self._submit_deletion(key)
+        else:
             self._deleting.add(key)
+            self._operations.start(self._check_copy(key, record), quorum=quorum, on_done=partial(self._on_checked, key))
         return NEVER_MS
 
-    def _deletion_quorum(self, partition: int) -> Quorums | None:
-        """Return the quorum for the version check before a deletion, or None for the usual one.
+    def _submit_deletion(self, key: bytes) -> None:
+        # After an error it is tried again when the key comes up next.
+        with suppress(ClientError):
+            self._executor.submit(_Deletion(self._delete, key, self._deleted))
+            self._deleting.add(key)
+
+    def _check_copy(self, key: bytes, record: bytes) -> Steps:
+        """Reply OK unless a replica has a write that this node lacks.
+
+        This is a read of its own, because clients' commands would share the quorum of the deletion's version check.
+        """
+        (found,) = yield Read([key], keep=identity)
+        own = self._store.get(key) or record  # It may have left memory meanwhile.
+        return OK if context_of(found).is_within(context_of(own)) else ZERO
+
+    def _on_checked(self, key: bytes, reply: bytes) -> None:
+        self._deleted(key, reply)
+        if reply == OK and self._leads(self._store.partition(key)):
+            self._submit_deletion(key)
+
+    def _wider_quorum(self, partition: int) -> Quorums | None:
+        """Return the quorum of a read that must precede a deletion, or None if its usual version check is enough.
 
         An unreachable fallback may hold the hints of a write that has extended the expiry. R replicas can then all lack
         that write, so all current replicas are asked.
@@ -369,7 +392,12 @@ class Expiry:
             return ONE if db.delete_expired(words[1]) else ZERO
         if self._store.elements.cache.is_out_of_time():
             return _CONTINUE  # Other keys have used up this turn.
-        return _CONTINUE if expiring.delete_expired_elements(db, words[1], until_ms=self._wall_ms()) else ZERO
+        if expiring.delete_expired_elements(db, words[1], until_ms=self._wall_ms()):
+            return _CONTINUE
+        if db.rules.expects_late_writes:
+            # The first deadline may wait for its value. Later ones need news of the other regions up to their time.
+            self._far_arrivals.want(self._wall_ms())
+        return ZERO
 
     def _has_own_expiry_passed(self, record: bytes) -> bool:
         """Return whether a key has expired as a whole, and not only some of its elements."""
