@@ -128,3 +128,33 @@ def test_rows_that_the_disk_has_lost_silently_are_copied_after_the_scan(monkeypa
     scene.run(45.0)
     assert (len(lost), scene.differences(), counts(scene, 1)) == (11, [], (102, 30, 1))
     assert scene.node(1).store.keys_count() == 102
+
+
+def test_keys_that_leave_memory_ahead_of_the_scan_expire_in_time():
+    scene = filled()
+    stop(scene)
+    assert not start(scene)
+    scene.ask(0, *(f"PEXPIRE {key} 2000" for key in KEYS[40:90]))
+    scene.ask(0, *(f"SET filler{number} {'v' * 200}" for number in range(50)))
+    scene.run(3.0)
+    assert scene.node(0).store.residency.unread
+    assert (counts(scene), scene.world.trace.problems) == ((102, 30, 1), [])
+
+
+def test_a_start_reads_no_section_of_a_large_collection_that_only_the_summary_names():
+    scene = filled()
+    scene.ask(
+        0,
+        "SELECT 1",
+        "SET other 1",
+        "FLUSHDB",
+        "SELECT 0",
+        LARGE.replace("SADD large", "SEXPIRE large 9000 MEMBERS 2000"),
+    )
+    for _ in range(3):
+        scene.ask(0, *(f"SET filler{number} {'v' * 200}" for number in range(50)))
+        scene.run(1.0)
+    scene.ask(0, "CONFIG SET maxmemory 10mb", "SCARD large")
+    stop(scene)
+    assert not start(scene)
+    assert (scene.node(0).store.elements.cache.reads_total, scene.world.trace.problems) == (0, [])
