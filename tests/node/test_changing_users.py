@@ -257,3 +257,17 @@ def test_the_rest_of_a_rolling_edit_does_not_undo_a_command(tmp_path, commanded:
         assert all("no permissions" in str(members.ask(each, "ACL DRYRUN app SET a:1 v")) for each in range(3))
     members.roll(f"{common}; max-siblings 300; user app on >old ~a:* +@all")
     assert (members.value("max-siblings"), members.ask(0, "ACL DRYRUN app SET a:1 v")) == ("300", [b"OK"])
+
+
+@pytest.mark.slow
+def test_a_revocation_travels_ahead_of_the_data_of_a_node_that_has_not_made_it() -> None:
+    """Node 1 still counts the third one as live, but hears nothing from it that would show its outdated users."""
+    scene = with_app()
+    revoked = subscriber(scene, LONE)
+    scene.cut(*both_ways(LONE, 0))
+    scene.run(5.0)
+    scene.cut((LONE, 1))
+    assert scene.ask(0, "ACL DELUSER app") == [1]
+    scene.ask(1, "PUBLISH news later")
+    scene.run(0.1)
+    assert (revoked.is_open, revoked.texts()) == (False, [])
