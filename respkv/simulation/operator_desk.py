@@ -136,15 +136,15 @@ class Desk:
         return self.send_at_once([(host, line)], is_local=is_local)[0]
 
     def send_at_once(self, commands: list[tuple[Host, str]], *, is_local: bool = True) -> list[object]:
-        readers = [self._open(host, [_LOGIN, line], is_local=is_local) for host, line in commands]
-        replies = [reply for _, reply in self._collect(readers)]
+        packets = [(host, [_LOGIN, line]) for host, line in commands]
+        replies = [reply for _, reply in self._ask(packets, is_local=is_local)]
         for (host, line), reply in zip(commands, replies, strict=True):
             self.tell(f"n{host.index}: {line}{'' if is_local else ' from another machine'} returns {reply!r}")
         return replies
 
     def ask_all(self, hosts: list[Host], line: str) -> list[object]:
         """Return the reply of each host to a command."""
-        return [reply for _, reply in self._collect([self._open(host, [_LOGIN, line]) for host in hosts])]
+        return [reply for _, reply in self._ask([(host, [_LOGIN, line]) for host in hosts])]
 
     def post(self, host: Host, *lines: str) -> None:
         """Send commands without waiting for their replies."""
@@ -155,6 +155,14 @@ class Desk:
         reader = Reader(self._world, host.process, is_local=is_local)
         reader.send([line.encode().split() for line in lines])
         return reader
+
+    def _ask(self, packets: list[tuple[Host, list[str]]], *, is_local: bool = True) -> list[list[object]]:
+        """A node that was cut off closes its clients once, and drops their commands. Those are sent again."""
+        found = self._collect([self._open(*packet, is_local=is_local) for packet in packets])
+        return [
+            self._collect([self._open(*packet, is_local=is_local)])[0] if replies[0] is None else replies
+            for packet, replies in zip(packets, found, strict=True)
+        ]
 
     def _collect(self, readers: list[Reader]) -> list[list[object]]:
         if self._world.wait(lambda: "waiting" * any(each.waiting for each in readers), PATIENCE_S, step_s=0.002):
@@ -168,8 +176,8 @@ class Desk:
         hosts = [host for host in hosts if host.is_up]
         attempts = [f"AUTH default {password}" for password in self.default_passwords]
         views = {}
-        readers = [self._open(host, ["PING", *attempts, _LOGIN, *_QUESTIONS]) for host in hosts]
-        for host, replies in zip(hosts, self._collect(readers), strict=True):
+        packets = [(host, ["PING", *attempts, _LOGIN, *_QUESTIONS]) for host in hosts]
+        for host, replies in zip(hosts, self._ask(packets), strict=True):
             pong, *results, login = replies[: -len(_QUESTIONS)]
             if login != b"OK":
                 raise BrokenPromiseError(f"unasked: n{host.index} answers the login of admin with {login}")

@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from respkv.background.local_node import LocalNode
+from respkv.config import baseline
 from respkv.databases import SPREAD, stored
 from respkv.simulation import promises, short_run, verdict
 from respkv.simulation.backups import Backups
@@ -16,6 +17,7 @@ from respkv.simulation.edits import Edits, _Change
 from respkv.simulation.elements import check_elements
 from respkv.simulation.faults import Faults
 from respkv.simulation.history import Request
+from respkv.simulation.operator_desk import Desk, Host
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.short_run import HINTS_S, check_hints_arrive
 from respkv.simulation.subscribers import Subscribers
@@ -249,3 +251,30 @@ def test_a_fault_that_aims_at_a_replica_finds_none_while_all_nodes_are_down():
     assert scene.world.primaries(b"k") == [scene.process(0)]
     scene.process(0).kill()
     assert scene.world.primaries(b"k") == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("was_known", [True, False])
+def test_an_edit_may_be_cancelled_only_by_one_that_its_node_did_not_know(was_known):
+    scene = Scene(nodes=3)
+    scene.process(2).edits["max-siblings"] = "202"
+    scene.process(2).terminate(restart_after_s=0.1)
+    scene.wait_until(lambda: scene.node(0).settings.max_siblings == 202)
+    stamp = baseline.stamp_of(scene.node(0).cluster.config, "max-siblings")
+    edits = Edits(scene.world, random.Random(1))
+    edits._changes["max-siblings"] = [
+        _Change("202", began=1, ended=2, readers_count=1, saved="100"),
+        _Change("205", began=3, ended=3.1),
+        _Change(
+            "206", began=4, ended=5, readers_count=1, saved="205", baseline_stamp=stamp if was_known else stamp - 1
+        ),
+    ]
+    assert edits._possible_values("max-siblings") == ({"206"} if was_known else {"205", "206"})
+
+
+@pytest.mark.slow
+def test_the_operator_connects_again_when_a_node_closes_its_stale_clients():
+    scene = Scene(nodes=3)
+    process = scene.process(0)
+    process.stop(4.0)
+    assert Desk(scene.world).ask_all([Host(process, None, right=None, read=None)], "INCR n") == [1]
