@@ -38,7 +38,7 @@ SMALL_BYTES: Final = 4096
 SHORT_REPLY_BYTES: Final = 256
 ENTRY_BYTES: Final = 12
 """What a reply takes in a proposal besides its own bytes."""
-DROPPED_REPLY: Final = b""
+OMITTED_REPLY: Final = b""
 """Replaces a reply for which a ledger has no room. The entry still proves that its command has run."""
 REPEATABLE: Final = 0
 """The number of a command whose reply is not kept, because it can safely run again."""
@@ -49,10 +49,10 @@ class Fate(Enum):
 
     REPLY_KEPT = auto()
     """It has run, and the ledger has its reply."""
-    REPLY_DROPPED = auto()
-    """It has run, but its reply was too long to keep."""
-    NOT_RUN = auto()
-    """It has had no effect, and never will. Only such a command may be sent again."""
+    REPLY_OMITTED = auto()
+    """It has run, but the ledger had no room for its reply."""
+    NO_EFFECT = auto()
+    """It has not run and never will, or it has only read. Only such a command may be sent again."""
     UNKNOWN = auto()
     """It may have run. Its entry would have been dropped by now, or the ledger could not be read."""
 
@@ -163,7 +163,7 @@ class Ledgers:
         for _, _, length, origin, number in sorted(kept, reverse=True):
             if excess_bytes <= 0:
                 return
-            self.by_origin[origin].replies[number] = DROPPED_REPLY
+            self.by_origin[origin].replies[number] = OMITTED_REPLY
             excess_bytes -= length
 
 
@@ -180,11 +180,11 @@ def _drop_replies(ledger: Ledger) -> None:
 
 def keep(ledger: Ledger, number: int, reply: bytes) -> None:
     """Enter the reply of a command that has run."""
-    ledger.replies[number] = reply if len(reply) <= REPLY_BYTES_MAX else DROPPED_REPLY
+    ledger.replies[number] = reply if len(reply) <= REPLY_BYTES_MAX else OMITTED_REPLY
 
 
 def fate_in(ledger: Ledger, number: int) -> Fate:
     """Return what has become of a command. Its series must be closed."""
     if number in ledger.replies:
-        return Fate.REPLY_DROPPED if ledger.replies[number] == DROPPED_REPLY else Fate.REPLY_KEPT
-    return Fate.UNKNOWN if number <= ledger.dropped else Fate.NOT_RUN
+        return Fate.REPLY_OMITTED if ledger.replies[number] == OMITTED_REPLY else Fate.REPLY_KEPT
+    return Fate.UNKNOWN if number <= ledger.dropped else Fate.NO_EFFECT

@@ -106,7 +106,7 @@ class Forwarding:
             # Commands that wait for their leader come first.
             self.tick()
         job.partition = self._executor.partition(job.keys[0])
-        if coordinator.table.routes[job.partition].is_linearizable and self._retries.takes(job):
+        if coordinator.table.routes[job.partition].is_linearizable and self._retries.try_start(job):
             return
         leader = coordinator.table.first_live[job.partition]
         if self.detours:
@@ -276,7 +276,7 @@ class Forwarding:
                 msg = "the answer to a command is not a reply"
                 raise PeerProtocolError(msg)
             waiting[place] = None
-            if reply.startswith(b"-") and self._retries.repeats_read(job, reply=reply, leader=leader):
+            if reply.startswith(b"-") and self._retries.try_repeat_read(job, reply=reply, leader=leader):
                 continue
             job.reply, job.has_replaced = reply, has_replaced
             job.finish()

@@ -9,7 +9,7 @@ so the ledger shows the `Fate` of each: it gets its kept reply, is sent again in
 
 Rule 1: After a failure, the group gets no new command until the series is closed. The next series would erase its
 ledger.
-Rule 2: While a series is closing, replies are not delivered: a read may have run in front of a write that has to be
+Rule 2: While a series is closing, replies are not delivered: a later read may have run before a write that has to be
 repeated. Afterwards the commands that have not run are sent again in their order.
 Rule 3: A read that is repeated must not see the later writes of its connection. So the ledger keeps its reply if there
 are any. In an eventually consistent database, it fails if one of them has the same key (`Job.is_repeatable`).
@@ -56,13 +56,15 @@ UNACKNOWLEDGED_BYTES_MAX: Final = SMALL_BYTES
 SILENT_LEADER: Final = NoQuorumError("the key's leader has been silent for too long", outcome=Outcome.NOTHING_DONE)
 _NOT_KEPT: Final = QuorumTimeoutError("its reply was lost with the leader", outcome=Outcome.COMMAND_CARRIED_OUT).reply()
 _OVERTAKEN: Final = NoQuorumError("a later command of the pipeline has run first", outcome=Outcome.NOTHING_DONE).reply()
+_NOT_HELD: Final = 0.0
+"""The `Job.held_since` of a command whose wait for a leader has not begun."""
 _decode_ledger: Final = codec.decoder(Ledger)
 
 
 class _Attempt(Job):
     """One try of a command in a linearizable database. It may linger in some queue after its series is over."""
 
-    __slots__ = ("_retries", "began", "is_overtaken", "job", "number", "previous", "series")
+    __slots__ = ("_retries", "began", "is_overtaken", "job", "place", "previous", "series")
 
     def __init__(self, retries: Retries, job: Job, series: _Series, now: float) -> None:
         super().__init__(
@@ -77,8 +79,8 @@ class _Attempt(Job):
         self.series = series
         self.began = job.retried_since or job.held_since or now
         """When the command first had to wait or failed, or else when this attempt began."""
-        self.number = 0
-        """Its place in the series, from 1 on. `_Series.add` sets it."""
+        self.place = 0
+        """Its number in the series, from 1 on. The leader sees it in `numbered` only if it has to keep the reply."""
         self.previous: _Attempt | None = None
         """The command before it in its connection's pipeline."""
         self.is_overtaken = False
@@ -106,7 +108,7 @@ class _Attempt(Job):
         """Have the ledger keep the replies of the reads before this write. If repeated, they would see its effect."""
         earlier = self.previous
         while earlier is not None and earlier.numbered is not None and not earlier.numbered.keeps_reply():
-            earlier.numbered.number = earlier.number
+            earlier.numbered.number = earlier.place
             earlier = earlier.previous
 
     def overtake_earlier(self) -> None:
@@ -148,14 +150,15 @@ class _Series:
         self._turn_number, self._is_ticket_new = -1, False
         """The turn of the last command, and whether the ticket was made in it."""
         self._last_of: dict[int, _Attempt] = {}
-        """By connection, its last command of this turn. Commands of different turns never overlap."""
+        """By connection, its last command of this turn. Earlier turns do not matter: a connection sends no further
+        commands to the group until those have their replies."""
         self._received: list[int] = []
         self.received_bytes = 0
         """The kept replies that the next ticket acknowledges, and their length."""
 
     def add(self, attempt: _Attempt, turn_number: int) -> None:
         """Give a command its number and its ticket, and decide whether the ledger keeps its reply."""
-        number = attempt.number = self._last_number = self._last_number + 1
+        number = attempt.place = self._last_number = self._last_number + 1
         self.open[number] = attempt
         if turn_number != self._turn_number:
             self._turn_number, self._is_ticket_new = turn_number, False
@@ -187,9 +190,9 @@ class _Series:
         return attempts, held
 
     def remove(self, attempt: _Attempt) -> None:
-        del self.open[attempt.number]
+        del self.open[attempt.place]
         if attempt.numbered is not None and attempt.numbered.keeps_reply():
-            self._received.append(attempt.number)
+            self._received.append(attempt.place)
             self.received_bytes += len(attempt.reply)
         if not self.open:
             self._last_of.clear()
@@ -252,8 +255,8 @@ class Retries:
 
     # --- Eventually consistent databases.
 
-    def repeats_read(self, job: Job, *, reply: bytes, leader: NodeId) -> bool:
-        """Return whether a command that has failed at another node is sent again."""
+    def try_repeat_read(self, job: Job, *, reply: bytes, leader: NodeId) -> bool:
+        """Send a read again that has failed at another node, if that is safe and may help. Returns whether it does."""
         table = self._coordinator.table
         if not job.is_repeatable() or table.routes[job.partition].is_linearizable:
             return False
@@ -278,7 +281,7 @@ class Retries:
 
     # --- Linearizable databases.
 
-    def takes(self, job: Job) -> bool:
+    def try_start(self, job: Job) -> bool:
         """Number a command of this node for its group, and start or hold it. Returns False if it gets no number."""
         if job.numbered is not None or job.hops_count or job.words[0] == CLOSE:
             return False
@@ -352,7 +355,7 @@ class Retries:
 
     def _retry(self, job: Job, *, refusal: bytes = b"") -> None:
         """Start a command in the next series. While it may be retried for long, its timeouts begin anew."""
-        job.held_since = 0.0 if self._may_retry_for_long(job, since=job.retried_since) else job.retried_since
+        job.held_since = _NOT_HELD if self._may_retry_for_long(job, since=job.retried_since) else job.retried_since
         self._run(job, refusal=refusal)
 
     def _may_have_leader(self, series: _Series) -> bool:
@@ -375,11 +378,11 @@ class Retries:
         attempts, held = series.end()
         for attempt in attempts:
             attempt.job.retried_since = attempt.job.retried_since or since
-            if ledger is not None and attempt.number in ledger.replies:
+            if ledger is not None and attempt.place in ledger.replies:
                 attempt.overtake_earlier()
                 # A leader that has replied has also published the command's messages.
                 if not attempt.has_result():
-                    self._publish([*ledger.messages.get(attempt.number, ())])
+                    self._publish([*ledger.messages.get(attempt.place, ())])
         for attempt in attempts:
             self._resolve(attempt, ledger)
         for job in held:
@@ -390,14 +393,14 @@ class Retries:
 
     def _resolve(self, attempt: _Attempt, ledger: Ledger | None) -> None:
         """Reply to a command of an ended series, or send it again. Without a ledger, its fate is unknown."""
-        if ledger is None or (fate := fate_in(ledger, attempt.number)) is Fate.UNKNOWN:
+        if ledger is None or (fate := fate_in(ledger, attempt.place)) is Fate.UNKNOWN:
             attempt.deliver(attempt.reply or TIMED_OUT)
         elif fate is Fate.REPLY_KEPT:
-            attempt.deliver(ledger.replies[attempt.number])
-        elif fate is Fate.REPLY_DROPPED:
+            attempt.deliver(ledger.replies[attempt.place])
+        elif fate is Fate.REPLY_OMITTED:
             attempt.deliver(attempt.reply if attempt.has_result() else _NOT_KEPT)
         else:
-            assert fate is Fate.NOT_RUN
+            assert fate is Fate.NO_EFFECT
             if attempt.words[0] == WAIT:
                 attempt.deliver(ELSEWHERE)  # A blocked command then waits again at the current leader.
             elif attempt.is_overtaken:

@@ -41,7 +41,7 @@ def has_only_expired_elements(db: KeyChanges, key: bytes) -> bool:
 
 
 def has_expired_elements(db: KeyChanges, key: bytes) -> bool:
-    """Return whether there is work for `delete_expired_elements`."""
+    """Return whether a deadline of a living key is due."""
     return records.elements_due_ms(db.locate(key)[1]) <= db.now_ms and not db.has_expired(key)
 
 

@@ -8,7 +8,8 @@ repeats only what has not run (`consensus.ledgers`, `engine.retries`). `leadersh
 2. Before the proposal: `keep_replies` and then `close_series`. So replies become durable together with their writes.
 3. After a majority has accepted it: `settle_messages`.
 
-A batch that changes no key has no proposal, unless `need_proposal` says so.
+A batch that changes no key usually has no proposal (see `need_proposal`). Its replies are then kept only in memory
+until the next one, which is enough, because repeating such a command does no harm.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ def take_deferred(batch: CommandBatch, ledgers: Ledgers) -> list[Job]:
     for job in batch.jobs:
         numbered = job.numbered
         needs_room = numbered is not None and numbered.keeps_reply() and numbered.ticket.origin in full
-        has_deadline = job.write_by < math.inf
+        has_deadline = job.write_by < math.inf  # Without one, it could wait for ever.
         if needs_room and has_deadline:
             waiting_nodes.add(job.source())
         if job.source() in waiting_nodes and job.words[0] != CLOSE:

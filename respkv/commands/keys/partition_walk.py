@@ -54,7 +54,7 @@ from respkv.versions.records import is_well_formed
 FAILURES_MAX: Final = 3
 RETRY_S: Final = 0.1
 SPAN_RPCS: Final = (listings.DIGEST_SPAN.name, listings.DIGEST_PARTITIONS.name, listings.TALLY.name)
-GLEANED_MIN: Final = 8
+WHOLE_PARTITIONS_MIN: Final = 8
 """A round that is expected to cover fewer partitions asks for them one by one."""
 
 Readers = tuple[NodeId, ...]
@@ -347,7 +347,7 @@ class Walk:
         held_count = sum(self.context.coordinator.table.holds[first:end])
         count = rows * held_count // max(store.key_counts.size_of(range(first, end)), 1)
         # Some more partitions cost less than another round.
-        return count + count // 4 + 2 if count >= GLEANED_MIN and store.residency.resident else 0
+        return count + count // 4 + 2 if count >= WHOLE_PARTITIONS_MIN and store.residency.resident else 0
 
     def _partitions_requests(
         self, database: Sequence[int], *, window: Sequence[int], limit: int

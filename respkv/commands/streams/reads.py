@@ -26,7 +26,7 @@ from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID, NO_ID, format_id
 from respkv.engine.context import Request
 from respkv.engine.declare import internal, key_command
 from respkv.engine.forwarding import NOT_KNOWN
-from respkv.engine.plans.blocking import Blocked, has_safe_takes, shared_out, take_first, take_once
+from respkv.engine.plans.blocking import Blocked, shared_out, take_first, take_once, takes_in_two_steps
 from respkv.engine.plans.cross_partition import lead_or_raise, new_token, raise_error
 from respkv.engine.spec import READ, Command, KeyPositions
 from respkv.errors import ClientError, SyntaxProblemError, as_text
@@ -198,7 +198,7 @@ def _wait_for_new(
     request: Request, blocked: Blocked, reading: Reading, streams: Streams, *, until: float = math.inf
 ) -> Steps:
     shares, is_group = shared_out(request, [key for key, _ in streams]), reading.group is not None
-    if is_group and (len(shares) > 1 or has_safe_takes(request, shares[0])):
+    if is_group and (len(shares) > 1 or takes_in_two_steps(request, shares[0])):
         reply = yield from _take_new(request, blocked, reading, shares, until=until)
         if reply != NOT_KNOWN:
             return reply

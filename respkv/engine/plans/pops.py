@@ -8,8 +8,8 @@ Rule 1: A pop removes only elements that this node has already received. It deli
 have run. So a failover can duplicate an element, but not lose one.
 Rule 2: The take of BLMOVE is never repeated. If its reply is lost, the client gets the error, and the element is in one
 of the two lists.
-Rule 3: A pop has only one step in a linearizable database, where its reply survives the leader (`engine.retries`). So
-it has at a leader of a release before 0.9.0, which answers the two steps with `NOT_KNOWN`.
+Rule 3: A linearizable database runs the client's own command instead, because its reply survives the leader
+(`engine.retries`). The same applies to a leader of a release before 0.9.0, which answers the steps with `NOT_KNOWN`.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ from respkv.engine.forwarding import NOT_KNOWN
 from respkv.engine.plans.blocking import (
     Blocked,
     Commands,
-    has_safe_takes,
     parse_timeout,
     shared_out,
     take_first,
     take_once,
+    takes_in_two_steps,
 )
 from respkv.engine.plans.cross_partition import finish_move, new_token, release, reserving
 from respkv.engine.retries import PAUSE_S, WAIT_TIMEOUTS
@@ -48,6 +48,8 @@ from respkv.versions.records import LIST, SORTED_SET
 _ENDS: Final = {LIST: (b"LEFT", b"RIGHT"), SORTED_SET: (b"MIN", b"MAX")}
 _NO_COUNT: Final = 0
 """The count of a command that has no such option, like BLPOP. It takes one element, and its reply is flat."""
+_WHOLE_KEY: Final = b""
+"""In place of an end: an offer reserves the whole key, so other clients get none meanwhile."""
 _WAIT_AGAIN: Final = NULL_2
 """The result of a take that has removed nothing."""
 
@@ -57,7 +59,7 @@ class _Method(Enum):
 
     TWO_STEPS = auto()
     """The leader offers them, and this node has them removed."""
-    ONE_STEP = auto()
+    OWN_COMMAND = auto()
     """The leader runs the client's own command."""
 
 
@@ -115,7 +117,7 @@ def block_on_move(request: Request, *, look: list[bytes], give: Callable[[bytes]
     source, destination = words[1:3]
     blocked, token = Blocked(request, parse_timeout(words[-1])), new_token(request)
     if home_of(source) == home_of(destination):
-        if has_safe_takes(request, [source]):
+        if takes_in_two_steps(request, [source]):
             take = partial(take_once, blocked, {source: [WITH_KEYS, *words]})
             end = FROM_LEFT if look[-1] == b"LEFT" else FROM_RIGHT
             reply = yield from take_first(request, blocked, [[source]], kind=LIST, take=take, end=end)
@@ -155,10 +157,10 @@ def pop_across(request: Request, command: Command) -> Steps:
                 break
         return bytes(reply)
     pop = _BlockingPop(request, Blocked(request, seconds), commands, kind=kind, is_last=is_last, count=count)
-    method = _Method.TWO_STEPS if has_safe_takes(request, keys) else _Method.ONE_STEP
+    method = _Method.TWO_STEPS if takes_in_two_steps(request, keys) else _Method.OWN_COMMAND
     reply = yield from pop.run(method)
     if method is _Method.TWO_STEPS and reply == NOT_KNOWN:
-        reply = yield from pop.run(_Method.ONE_STEP)
+        reply = yield from pop.run(_Method.OWN_COMMAND)
     # Put back what was taken for a client that has left, unless others may have seen it gone in a linearizable read.
     is_taken = reply not in NOTHING and not reply.startswith(b"-")
     if is_taken and request.connection.has_left and not is_linearizable(keys[0]):
@@ -180,15 +182,15 @@ class _BlockingPop:
         self._request, self._blocked, self._commands, self._kind = request, blocked, commands, kind
         self._options = [_ENDS[kind][is_last], b"%d" % count]
         """The end and the count, as PEEK and POP take them."""
-        self._end = b"" if count > 1 else FROM_RIGHT if is_last else FROM_LEFT
-        """The end at which an offer reserves one element. If it is empty, an offer reserves the whole key."""
+        self._end = _WHOLE_KEY if count > 1 else FROM_RIGHT if is_last else FROM_LEFT
+        """The end at which an offer reserves one element, or `_WHOLE_KEY`."""
 
     def run(self, method: _Method) -> Steps:
         """Return the client's reply. Keys of several leaders are first tried in their order, without waiting."""
         shares = shared_out(self._request, list(self._commands))
         if len(shares) > 1:
             reply = yield from self._blocked.look(list(self._commands), self._kind, partial(self._try, method=method))
-            if reply:
+            if reply:  # It is empty if no key had an element.
                 return reply
         return (yield from self._wait(shares, method=method))
 
@@ -205,7 +207,9 @@ class _BlockingPop:
         if len(shares) > 1:
             # Several waits that popped by themselves could each take an element, so they only reserve their keys.
             take = partial(take_once, blocked, self._commands)
-            return take_first(request, blocked, shares, kind=kind, take=take, end=self._end if kind == LIST else b"")
+            return take_first(
+                request, blocked, shares, kind=kind, take=take, end=self._end if kind == LIST else _WHOLE_KEY
+            )
         return self._pop_at_once(shares[0], until=until)
 
     def _pop_at_once(self, keys: list[bytes], *, until: float) -> Steps:

@@ -101,7 +101,7 @@ class Sieve:
         return end - 1
 
     def whole_partitions(self, wanted: PartitionsRequest) -> DigestedPartitions:
-        """Sift partitions until the limits are reached, or one is too large. This never waits."""
+        """Read partitions until the limits are reached, or one is too large. This never waits."""
         if not self._store.residency.resident:
             return DigestedPartitions([], [], {})
         partitions: list[int] = wanted.partitions
@@ -122,7 +122,7 @@ class Sieve:
         return DigestedPartitions(looked_at, digests, keys)
 
     def _add_whole(self, partition: int, *, rows_max: int) -> bool:
-        """Sift a partition if it is in memory and within the limit. Then only the keys that are named are sorted."""
+        """Read a partition if it is in memory and within the limit. Then only the keys that are named are sorted."""
         records = self._store.partitions[partition]
         if not self._store.residency.resident or len(records) > min(rows_max, PIECE_ROWS_MAX):
             return False
@@ -136,7 +136,7 @@ class Sieve:
         return True
 
     def _add_part(self, partition: int, first_hash: int) -> Generator[Step, Any, int | None]:
-        """Sift the rows of a partition from a hash on. Returns the hash of the next piece, or None at the end."""
+        """Read the rows of a partition from a hash on. Returns the hash of the next piece, or None at the end."""
         scanned = yield from self._reader.fetch(partition, first_hash, min(self._rows_left, PIECE_ROWS_MAX))
         rows: Rows = scanned[0]
         for key, record in rows:

@@ -41,8 +41,9 @@ from respkv.storage.changes import Change
 from respkv.transport.steps import Pause, Step, Steps
 
 REPORT_BYTES_MAX: Final = 1 << 20
+"""The size of one report. Here and below, names count with the memory that they take in the backlog."""
 CHECKPOINT_BYTES_MAX: Final = 8 << 20
-"""A node that crashes with a larger backlog causes a rescan. Both limits count names as the backlog does."""
+"""A node that crashes with a larger backlog causes a rescan."""
 CHECKPOINT_INTERVAL_S: Final = 1.0
 """After a crash, the names of about this time are reported again."""
 RETRY_S: Final = 0.25
@@ -65,7 +66,7 @@ class _Watch:
 
 
 class _Outage:
-    """A time in which all reports fail, at least in part."""
+    """A time in which each report has failed for at least one database."""
 
     def __init__(self, since: float) -> None:
         self.since = since
@@ -78,9 +79,9 @@ class ChangeStreams:
     """A listener of the store, and the sender of its backlog."""
 
     def __init__(
-        self, local: LocalNode, *, note: BacklogNote, logged_keys: list[bytes], has_served: Callable[[], bool]
+        self, local: LocalNode, *, checkpoint: BacklogNote, logged_keys: list[bytes], has_served: Callable[[], bool]
     ) -> None:
-        """`note` is the last checkpoint in the log, and `logged_keys` were written after it.
+        """`checkpoint` is the last one in the log, and `logged_keys` were written after it.
 
         `has_served` tells whether clients may have read keys through this node since its start.
         """
@@ -92,15 +93,15 @@ class ChangeStreams:
         """Whether any database is watched."""
         self.needs_checkpoint = False
         """Whether this turn has to end with a checkpoint. Only `take_checkpoint` clears it."""
-        self._patterns, self._flush_stamps = note.patterns, note.flush_stamps
+        self._patterns, self._flush_stamps = checkpoint.patterns, checkpoint.flush_stamps
         """The pattern and the last flush of each watched database. The rescans for them are queued or reported."""
         self._flush_stamps_at_start = flush_stamps_in(local.cluster.config)
-        self._watches = _watches_of(note.patterns)
+        self._watches = _watches_of(checkpoint.patterns)
         """`_patterns`, prepared for matching and indexed by database."""
         self._was_holder = local.me in local.cluster.ring.holders
-        self._epoch = note.epoch or local.cluster.ring.epoch
+        self._epoch = checkpoint.epoch or local.cluster.ring.epoch
         """Whether this node held partitions, and the ring's epoch, at the last `follow_config`."""
-        self._may_have_been_read = self._was_holder and bool(note.patterns)
+        self._may_have_been_read = self._was_holder and bool(checkpoint.patterns)
         """Whether this directory may have answered reads while a stream was on. It never becomes False again."""
         self._is_sending = False
         """Whether `_send` runs. There is at most one, so at most one report is in flight."""
@@ -109,7 +110,7 @@ class ChangeStreams:
         self._outage: _Outage | None = None
         """None if the last report has succeeded."""
         self._reported_total = 0
-        self._restore(note.changes, logged_keys)
+        self._restore(checkpoint.changes, logged_keys)
 
     def _restore(self, changes: Changes, logged_keys: list[bytes]) -> None:
         now = self._local.turn.now
@@ -205,7 +206,7 @@ class ChangeStreams:
 
     # --- nodes that leave
 
-    def adopt(self, changes: Changes, database: int) -> bool:
+    def take_over(self, changes: Changes, database: int) -> bool:
         """Take over what a node that has left could not report of a database. Returns whether it is watched here."""
         if database not in self._patterns:
             return False

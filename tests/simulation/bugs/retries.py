@@ -144,7 +144,7 @@ def reply_counts_while_its_series_closes() -> list[Patch]:
     def on_any_reply(self, attempt):
         if (
             attempt.series.state is _State.CLOSING
-            and attempt.number in attempt.series.open
+            and attempt.place in attempt.series.open
             and attempt.reply[:1] != b"-"
         ):
             attempt.series.remove(attempt)
@@ -193,7 +193,7 @@ def series_stays_below_an_earlier_process() -> list[Patch]:
 
 @bug("read is not repeated")
 def read_is_not_repeated() -> list[Patch]:
-    return [(Retries, "repeats_read", lambda self, job, reply, leader: False)]
+    return [(Retries, "try_repeat_read", lambda self, job, reply, leader: False)]
 
 
 @bug("read is repeated behind a write")
@@ -203,7 +203,7 @@ def read_is_repeated_behind_a_write() -> list[Patch]:
 
 @bug("wait pops at once")
 def wait_pops_at_once() -> list[Patch]:
-    return [(pops, "has_safe_takes", lambda request, keys: False)]
+    return [(pops, "takes_in_two_steps", lambda request, keys: False)]
 
 
 @bug("unanswered take delivers nothing")
