@@ -96,10 +96,19 @@ class _Watcher(Reader):
         super().__init__(world, host.process)
         self.host, self.password, self._subscribes = host, password, subscribes
         self.messages: list[object] = []
+        self._stale_closes_before = self._stale_closes()
         self.send([[b"AUTH", name.encode(), password.encode()], [b"SUBSCRIBE" if subscribes else b"GET", b"news"]])
 
     def __str__(self) -> str:
         return f"the {'subscriber' if self._subscribes else 'reader'} with {self.password} on n{self.host.index}"
+
+    def _stale_closes(self) -> int:
+        assert self.host.process.node is not None
+        return self.host.process.node.context.statistics.stale_closes_total
+
+    def may_be_stale(self) -> bool:
+        """Return whether its node has since closed clients because it heard no peer, whatever their logins were."""
+        return self._stale_closes() > self._stale_closes_before
 
     def take_message(self, reply: object) -> bool:
         match reply:
@@ -221,7 +230,8 @@ class Access:
             # A node that has removed the password itself has heard of that in time.
             if is_missed and watcher.is_open and watcher.replies[0] == b"OK" and RESET not in carried_out:
                 raise BrokenPromiseError(f"leaked: {watcher} stays open after `{rules}`")
-            if not (is_missed or carried_out & {DELETE, RESET} or watcher.is_open):
+            is_stale = watcher.host in unreachable and watcher.may_be_stale()
+            if not (is_missed or is_stale or carried_out & {DELETE, RESET} or watcher.is_open):
                 raise BrokenPromiseError(f"closed: {watcher} does not outlast `{rules}`")
             watcher.close()
 

@@ -16,7 +16,7 @@ from respkv.simulation.operator_promises import DIRECTIVES, USERS, View
 from respkv.simulation.process import Process
 from respkv.simulation.world import World
 
-ADMIN: Final = {f"{USER}admin": "secret ~*"}
+ADMIN: Final = {f"{USER}admin": "secret ~* &*"}
 """The user with which the operator logs in. No action changes it."""
 PATIENCE_S: Final = 60.0
 _LOGIN: Final = "AUTH admin secret"

@@ -22,6 +22,10 @@ STORIES = {
     "a node is cut off during a revocation, and gets a command": (2, [("revoke", 2)]),
     "after a revocation, the links of one direction open first": (72, [("revoke", 72)]),
     "an emergency command on a node that has not noticed that it is cut off": (24, [("revoke", 24)]),
+    "a node hears nothing for so long that it closes all its clients": (
+        643936334,
+        [("join", 397240595), ("join", 495768446), ("revoke", 1059707636)],
+    ),
     "commands during a rollout": (3, [("overrule", 3)]),
 }
 """The seed of a cluster, and the few actions that replace its own. A change of the node does not shift them."""
