@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from tools.benchmarks.loads import beside_valkey, capacity, cliffs, libraries, mixes, patterns, sizes
+from tools.benchmarks.loads import beside_valkey, capacity, change_stream, cliffs, libraries, mixes, patterns, sizes
 from tools.benchmarks.loads.bench import Bench, SharedServers
 from tools.benchmarks.replay import Replayer
 from tools.benchmarks.rows import Figures, Table, print_tables
@@ -56,6 +56,7 @@ GROUPS = {
     "patterns": Group(PATTERNS, beside_valkey.COST_HEADS, has_goals=False),
     "capacity": Group(CAPACITY, capacity.HEADS, has_goals=False),
     "quorums": Group(QUORUMS, capacity.QUORUM_HEADS, has_goals=False),
+    "change-stream": Group({"change-stream": change_stream.cost}, change_stream.HEADS, has_goals=False),
     "latency": Group({"latency": beside_valkey.latency}, beside_valkey.LATENCY_HEADS, has_goals=False),
     "memory": Group({"memory": beside_valkey.memory}, beside_valkey.MEMORY_HEADS),
     "libraries": Group(LIBRARIES, libraries.HEADS, has_goals=False),
