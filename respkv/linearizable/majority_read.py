@@ -56,7 +56,8 @@ def _compare(local: LocalNode, keys: list[bytes], answers: _Answers) -> None:
     try:
         local.coordinator.reads.compare(answers, keys, [local.store.partition(key) for key in keys], None)
     except ClientError as error:
-        answers.failed(error)
+        # The traceback refers to `answers`, so keeping it there would make a reference cycle.
+        answers.failed(error.with_traceback(None))
 
 
 def _take(local: LocalNode, found: list[bytes]) -> None:
