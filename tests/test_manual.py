@@ -83,7 +83,7 @@ NOT_DIRECTIVES = {
     *("apt-get", "import-linter", "lint-imports", "py-spy"),
     *("redis-benchmark", "redis-cli", "redis-server", "redis-tools", "respkv-clients"),
     *("add-node", "del-node", "set-timeout", "argv-mem", "multi-mem", "tot-mem"),
-    *("large-cache", "limiter-multi", "limiter-script", "wide-hashes", "ycsb-a", "ycsb-b"),
+    *("change-stream", "large-cache", "limiter-multi", "limiter-script", "wide-hashes", "ycsb-a", "ycsb-b"),
     *("capacity-cache", "capacity-limiter-multi", "capacity-queue", "capacity-ycsb-a", "scan-match", "small-sets"),
 }
 
