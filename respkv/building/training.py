@@ -105,10 +105,10 @@ IDLE_S = 16
 PATIENCE_S = 60.0
 UNSIMULATED = {
     "server/sockets": "serve take post post_from_thread",
-    "server/clients": "ready send send_and_tell _send_pending _hold_or_not _watch",
+    "server/clients": "ready send send_and_tell _send_pending _hold_or_not _watch throttle",
     "server/peers": "ready send _send_now hear",
-    "server/reactor": "run _turn _work",
-    "server/disk": "obey _needs_sync _size_of _load_some",
+    "server/reactor": "run _turn _rare _work",
+    "server/disk": "obey _needs_sync _size_of _load_some is_quiet",
     "transport/packets": "_header cut feed",
     "background/loop_share": "take",
     "storage/log_format": "record_checksum pack_record_header",
