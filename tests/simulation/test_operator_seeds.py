@@ -17,7 +17,8 @@ STORIES = {
     "a file with a revoked password is loaded": (7, [("command", 7), ("load", 7)]),
     "empty files, with the majority": (5, [("wrong_files", 5)]),
     "empty files, by default": (13, [("wrong_files", 13)]),
-    "two commands for one user at once": (1, [("race", 1)]),
+    # In most races, neither command overtakes the other.
+    "two commands for one user at once": (1, [("race", number) for number in range(1, 13)]),
     "a node is down during a revocation": (1, [("revoke", 1)]),
     "a node is cut off during a revocation, and gets a command": (2, [("revoke", 2)]),
     "after a revocation, the links of one direction open first": (72, [("revoke", 72)]),
