@@ -14,7 +14,7 @@ from tests.simulation.bug import Patch, bug
 @bug("unread partition counted as empty")
 def unread_counted_as_empty() -> list[Patch]:
     """A replica answers DBSIZE and RANDOMKEY with the counts of partitions that it has not surveyed yet."""
-    return [(Residency, "has_unread", lambda self, partitions: False)]
+    return [(Residency, "has_uncounted", lambda self, partitions: False)]
 
 
 @bug("unread partition has no size")
