@@ -80,6 +80,7 @@ CHILD = """
 import sys, threading
 peak = b"x" * (64 << 20)
 del peak
+kept = b"x" * (16 << 20)
 files = [open(sys.executable, "rb") for _ in range(20)]
 threading.Thread(target=threading.Event().wait, daemon=True).start()
 print(flush=True)
@@ -95,7 +96,7 @@ def test_child_process_is_found_and_measured():
         (child,) = descendants(parent.pid)
         use = process_use(child)
     assert (use.threads, use.open_files) == (2, 23)
-    assert 0 < use.resident_bytes < 64 << 20 < use.peak_bytes
+    assert 16 << 20 < use.allocated_bytes < 64 << 20 < use.peak_bytes
     assert process_use(child) == ProcessUse()
 
 

@@ -14,7 +14,11 @@ _ENDED = (FileNotFoundError, ProcessLookupError, PermissionError)
 class ProcessUse(NamedTuple):
     """The figures of one process, without its children."""
 
-    resident_bytes: int = 0
+    allocated_bytes: int = 0
+    """Resident or swapped memory, without the pages of mapped files.
+
+    The kernel evicts and reloads tens of MB of program code at any time, which would hide a leak or feign one.
+    """
     peak_bytes: int = 0
     """The most resident memory since the start of the process, also between two samples."""
     open_files: int = 0
@@ -41,7 +45,7 @@ def process_use(pid: int) -> ProcessUse:
     if "VmRSS:" not in status:
         return ProcessUse()
     return ProcessUse(
-        resident_bytes=int(status["VmRSS:"][0]) << 10,
+        allocated_bytes=sum(int(status[name][0]) for name in ("RssAnon:", "RssShmem:", "VmSwap:")) << 10,
         peak_bytes=int(status["VmHWM:"][0]) << 10,
         open_files=open_files,
         threads=int(status["Threads:"][0]),

@@ -47,8 +47,8 @@ def measure_node(node: NodeProcess) -> dict[str, float]:
     own, folder = process_use(node.pid), folder_use(node.folder)
     children = [process_use(pid) for pid in descendants(node.pid)]
     figures = {
-        "memory MB": own.resident_bytes / MB,
-        "children MB": sum(child.resident_bytes for child in children) / MB,
+        "memory MB": own.allocated_bytes / MB,
+        "children MB": sum(child.allocated_bytes for child in children) / MB,
         "children": len(children),
         "threads": sum(each.threads for each in (own, *children)),
         "open files": sum(each.open_files for each in (own, *children)),
