@@ -122,6 +122,14 @@ def unknown_in_format(number: int) -> frozenset[str]:
     return frozenset[str]().union(*(names for last, names in later.items() if number <= last))
 
 
+def unknown_in_files(number: int) -> frozenset[str]:
+    """Like `unknown_in_format`, for an ACL file.
+
+    Release 0.6.0 skips a rule about an unknown search command if it comes from a peer, but refuses it in a file.
+    """
+    return unknown_in_format(number) | ({"ft.aliaslist"} if number <= 7 else set())
+
+
 def why_left_out(name: bytes) -> str:
     """Return what to tell a client that sends a command of a module which respkv lacks. Empty for other names."""
     lowered = name[:64].lower().decode("latin-1")
