@@ -40,8 +40,6 @@ from respkv.versions.records import newest_stamp_of, stamp_of, stamped
 
 Learning = Generator[Request | Write, list[bytes], None]
 """Besides requests, it yields writes that are decided. The caller merges each into its store before it goes on."""
-KNOWN_BYTES_MAX: Final = 32 << 20
-"""The memory for the known keys of one database on one node. The shards that the node leads share it."""
 KEY_OVERHEAD_BYTES: Final = 100
 
 
@@ -62,7 +60,7 @@ class Proposer:
         """Whether the fate of a proposal is unknown."""
         self.known: set[bytes] = set()
         """Some of the keys of which the store has all decided writes (rule 3)."""
-        self._known_bytes = 0
+        self.known_bytes = 0
         self.ledgers = Ledgers({})
         """Valid while this node has its ballot. Each proposal carries them."""
 
@@ -107,21 +105,19 @@ class Proposer:
         assert not self._is_proposing, "rule 5: no read builds on a write of unknown fate"
         yield Request(Kind.CONFIRM, self._promise)
 
-    def unknown(self, keys: Iterable[bytes], *, sharers_count: int = 1) -> list[bytes]:
-        """Return the keys about which a majority has to be asked. `sharers_count` proposers share the limit."""
-        if self._known_bytes * sharers_count > KNOWN_BYTES_MAX:
-            self._forget_keys()
+    def unknown(self, keys: Iterable[bytes]) -> list[bytes]:
+        """Return the keys about which a majority has to be asked."""
         return [key for key in keys if key not in self.known]
 
     def note_asked(self, keys: Iterable[bytes]) -> None:
         for key in keys:
             self.known.add(key)
-            self._known_bytes += len(key) + KEY_OVERHEAD_BYTES
+            self.known_bytes += len(key) + KEY_OVERHEAD_BYTES
 
     def give_up(self) -> None:
         self._promise, self.ballot, self._last = b"", NO_BALLOT, Proposal([], [])
         self._is_proposing, self.ledgers = False, Ledgers({})
-        self._forget_keys()
+        self.forget_keys()
 
-    def _forget_keys(self) -> None:
-        self.known, self._known_bytes = set(), 0
+    def forget_keys(self) -> None:
+        self.known, self.known_bytes = set(), 0

@@ -71,6 +71,8 @@ IDLE_S: Final = 0.05
 IDLE_ROUND_TRIPS: Final = 1.5
 """With several regions, an empty write is delayed by this many more round trips. Otherwise the next command of a client
 in another region would have to wait for it."""
+KNOWN_BYTES_MAX: Final = 32 << 20
+"""The memory for `Proposer.known`, of all groups on a node together."""
 LOOK_S: Final = 0.25
 PAUSE_MIN_S, PAUSE_MAX_S = 0.02, 0.25
 """The shortest and the longest pause of a leader after a failed round."""
@@ -134,7 +136,7 @@ class _Leadership:
         self._backoff = Backoff(PAUSE_MIN_S, PAUSE_MAX_S)
         self._open: tuple[Learning, Request | None] | None = None
         """The proposer's unfinished work, and its open request. If set between batches, a round was late (rule 7)."""
-        self._is_busy = False
+        self.is_busy = False
         self._idle_since = local.turn.now
         self._last_batch_s = 0.0
         """How long the last batch took to be decided. Commands that arrived meanwhile have waited as long."""
@@ -172,7 +174,7 @@ class _Leadership:
     # --- While no batch runs.
 
     def upkeep_at(self) -> float:
-        if self._is_busy:
+        if self.is_busy:
             return math.inf
         if self.is_ready and self.proposer.is_at_rest:
             trim_at = self.proposer.ledgers.trim_at
@@ -191,7 +193,7 @@ class _Leadership:
             self._abstention.follow(WRONG_CLOCK, applies=is_clock_wrong)
         self._abstention.follow_majority()
         self.proposer.ledgers.drop_dead(self._is_dead)
-        if self._is_busy:
+        if self.is_busy:
             return
         if (self.proposer.ballot or self._open is not None) and (not self._leads() or self._is_outbid()):
             self._give_up()
@@ -219,7 +221,7 @@ class _Leadership:
 
     def resign(self, request: RpcRequest) -> None:
         self._resigning.append(request)
-        if not self._is_busy:
+        if not self.is_busy:
             self._answer_resigning()
 
     def _answer_resigning(self) -> None:
@@ -231,15 +233,15 @@ class _Leadership:
     # --- A batch.
 
     def begin(self, batch: CommandBatch) -> None:
-        assert not self._is_busy, "one batch at a time"
-        self._is_busy = True
+        assert not self.is_busy, "one batch at a time"
+        self.is_busy = True
         self._local.operations.start(self._run(batch), on_done=partial(self._ended, batch))
 
     def _ended(self, batch: CommandBatch, reply: bytes) -> None:
         if reply == INTERNAL_ERROR:
             self._give_up()
             batch.failed(UNDECIDED)
-        self._is_busy = False
+        self.is_busy = False
         self._idle_since = max(self._idle_since, self._turn.now)
         self._answer_resigning()
         self._executor.go_on(batch)
@@ -339,8 +341,9 @@ class _Leadership:
 
     def _ask(self, batch: CommandBatch) -> Generator[Step, Any, None]:
         """Read the keys that were not used under this ballot. Commands that still lack a key leave the batch."""
-        sharers_count = self._owner.led_shards_count if is_shard(self._group) else 1
-        unknown = self.proposer.unknown(batch.keys, sharers_count=sharers_count)
+        unknown = self.proposer.unknown(batch.keys)
+        if unknown and self._owner.limit_known_keys(self):
+            unknown = self.proposer.unknown(batch.keys)
         # BARRIER and CLOSE use their key only to find the leader.
         if not unknown or all(job.words[0] in {BARRIER, CLOSE} for job in batch.jobs):
             return
@@ -554,8 +557,6 @@ class Leaderships:
         self._routed_here: list[_Leadership] = []
         """The leaderships of the groups whose commands `_table` routes to this node. No other group needs upkeep."""
         self._table: RouteTable | None = None
-        self.led_shards_count = 1
-        """How many shards this node leads, but at least one."""
         self._look_at = 0.0
         local.membership.publish(ABSTAINS, 0)
         self.takeovers_total = self.proposals_total = self.failed_rounds_total = 0
@@ -596,7 +597,19 @@ class Leaderships:
         layout, me = table.ring.layout, self._coordinator.me
         groups = [group for group in self._leaderships if table.first_live[layout.first(group)] == me]
         self._table, self._routed_here = table, [self._leaderships[group] for group in groups]
-        self.led_shards_count = max(len([group for group in groups if is_shard(group)]), 1)
+
+    def limit_known_keys(self, asking: _Leadership) -> bool:
+        """Forget the known keys if they take too much memory, and return whether they did.
+
+        Another group that is in the middle of a batch keeps its keys, because the batch relies on them.
+        """
+        leaderships = self._leaderships.values()
+        if sum(each.proposer.known_bytes for each in leaderships) <= KNOWN_BYTES_MAX:
+            return False
+        for each in leaderships:
+            if each is asking or not each.is_busy:
+                each.proposer.forget_keys()
+        return True
 
     def tick(self) -> None:
         local = self.local

@@ -1,6 +1,5 @@
 """Transcripts of a leader's decisions: what it asks, what a majority answers, and what it stores."""
 
-from respkv.consensus import proposer as proposer_module
 from respkv.consensus.ballots import Kind, Proposal, Request, ballot_of, new_proposal, node_of, writes_in
 from respkv.consensus.proposer import Proposer
 from respkv.versions.clock import HybridClock
@@ -102,16 +101,12 @@ def test_nothing_builds_on_a_write_of_unknown_fate():
     assert transcript(leader.propose(B))[0].endswith("- then b")
 
 
-def test_it_remembers_a_bounded_number_of_keys(monkeypatch):
-    monkeypatch.setattr(proposer_module, "KNOWN_BYTES_MAX", 250)
+def test_it_counts_the_memory_of_its_keys_until_it_forgets_them():
     leader = leading()
     leader.note_asked([b"a", b"b"])
-    assert leader.unknown([b"a", b"c"]) == [b"c"]
-    leader.note_asked([b"c"])
-    assert leader.unknown([b"a", b"c"]) == [b"a", b"c"]
-    leader.note_asked([b"a"])
-    assert leader.unknown([b"a"], sharers_count=2) == []
-    assert leader.unknown([b"a"], sharers_count=3) == [b"a"]
+    assert (leader.unknown([b"a", b"c"]), leader.known_bytes) == ([b"c"], 202)
+    leader.forget_keys()
+    assert (leader.unknown([b"a", b"c"]), leader.known_bytes) == ([b"a", b"c"], 0)
 
 
 def test_proposals_are_ordered_by_ballot_and_then_by_stamp():

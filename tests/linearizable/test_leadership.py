@@ -5,6 +5,7 @@ import pytest
 from respkv.config.shared_config import flush_stamps_in
 from respkv.consensus.ballots import writes_in
 from respkv.databases import linearizable_prefix
+from respkv.linearizable import leadership
 from respkv.simulation.copies import held_record
 from tests.simulation.scene import Scene, both_ways
 from tests.support.replies import code_of
@@ -218,3 +219,15 @@ def test_a_database_that_turns_linearizable_during_flushall_gets_no_floor():
     db.scene.wait_until(lambda: flushing.replies[0])
     assert flushing.replies == [b"OK"]
     assert set(flush_stamps_in(db.scene.node(0).context.cluster.config)) == set(range(16)) - {2, 3}
+
+
+@pytest.mark.slow
+def test_scripts_with_computed_keys_run_while_other_databases_fill_the_known_keys(monkeypatch):
+    monkeypatch.setattr(leadership, "KNOWN_BYTES_MAX", 500)
+    databases = range(1, 5)
+    scene = Scene(nodes=3, directives={f"db{number}-consistency": "linearizable" for number in databases})
+    script = "redis.call('incr','a'..ARGV[1])redis.call('incr','b'..ARGV[1])return(redis.call('incr','n'))"
+    for count in range(1, 11):
+        readers = [scene.send(0, f"SELECT {number}", f"EVAL {script} 0 {count}") for number in databases]
+        scene.run(1.0)
+        assert [reader.replies for reader in readers] == [[b"OK", count]] * len(databases)

@@ -116,3 +116,18 @@ def test_the_memory_of_an_atomic_command_goes_back_to_the_system(tmp_path: Path)
         assert node.ask("EVAL", "return redis.call('EXISTS', unpack(KEYS))", len(keys), *keys) == len(keys)
         limit = resident_bytes_max(maxmemory=MAXMEMORY, table_cache_size=1 << 20, rows_count=len(keys))
         wait_until("the process is below the formula again", lambda: node.rss_bytes() < limit, within_s=120)
+
+
+def test_many_keys_in_several_linearizable_databases(tmp_path: Path) -> None:
+    """A leader remembers which keys it has read from a majority."""
+    databases = range(1, 7)
+    directives = [
+        *DIRECTIVES,
+        *(word for number in databases for word in (f"--db{number}-consistency", "linearizable")),
+    ]
+    reads = [["MGET", *(b"%1000d" % number for number in range(start, 28_000, 200))] for start in range(200)]
+    with running_cluster(tmp_path, count=1, directives=directives) as cluster, cluster[0].connect() as wire:
+        for number in databases:
+            assert wire.ask("SELECT", number) == b"OK"
+            assert [wire.ask(*read) for read in reads] == [[None] * 140] * 200
+        check_memory(cluster[0], rows_count=0)
