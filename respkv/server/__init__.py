@@ -28,6 +28,7 @@
 `children/`     has the programs of those child processes, and starts them.
 `housekeeping`  closes idle clients and collects facts for INFO, twice a second.
 `collector`     runs Python's garbage collector in short steps.
+`allocator`     configures glibc's allocator.
 `logfile`       writes the log file.
 `config_file`   reads and rewrites configuration files.
 `migration/` opens the directories of earlier formats.
