@@ -12,8 +12,8 @@ write, so the next write ends its effect.
 
 from __future__ import annotations
 
+import mmap
 import random
-from array import array
 from typing import Final
 
 from xxhash import xxh64_intdigest
@@ -36,6 +36,7 @@ NEW_MS: Final = 2000
 """The first use of a key that was written this recently is taken to be the write that created it."""
 DRAWS_MAX: Final = 64
 """More uses than this are counted in larger steps."""
+_NO_TABLE: Final = memoryview(b"")
 
 
 class Usage:
@@ -45,9 +46,9 @@ class Usage:
         self._store = store
         self._settings = settings
         self._rng = rng
-        self._notes = array("q")
+        self._notes = _NO_TABLE
         """Unix ms and the counter in one number, or 0. Empty until the first use is noted."""
-        self._marks = array("H")
+        self._marks = _NO_TABLE
         """For each note, the bits of the hash that tell its key from the others of the bucket."""
         self._has_backdated = False
 
@@ -93,7 +94,7 @@ class Usage:
 
     def clear(self) -> None:
         """Forget all uses, and free the table."""
-        self._notes, self._marks = array("q"), array("H")
+        self._notes = self._marks = _NO_TABLE
         self._has_backdated = False
 
     def _find(self, hashed: int) -> int:
@@ -111,8 +112,8 @@ class Usage:
 
     def _put(self, key: bytes, note: int) -> None:
         if not len(self._notes):
-            self._notes = array("q", [0]) * (BUCKETS_COUNT * NOTES_PER_BUCKET)
-            self._marks = array("H", [0]) * (BUCKETS_COUNT * NOTES_PER_BUCKET)
+            self._notes = _new_table(item_bytes=8).cast("q")
+            self._marks = _new_table(item_bytes=2).cast("H")
         hashed = _hash_of(key)
         place = self._find(hashed)
         if place < 0:
@@ -150,6 +151,11 @@ class Usage:
         if order == "ttl":
             return expiry_of(record) or 0
         return self._rng.getrandbits(TIME_BITS)
+
+
+def _new_table(*, item_bytes: int) -> memoryview:
+    """Return zeros outside the heap. A node may lead a cache only during a failover, and its heap would stay larger."""
+    return memoryview(mmap.mmap(-1, item_bytes * BUCKETS_COUNT * NOTES_PER_BUCKET, flags=mmap.MAP_PRIVATE))
 
 
 def _hash_of(key: bytes) -> int:

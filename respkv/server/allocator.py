@@ -1,27 +1,32 @@
-"""Configures glibc's allocator, so that a process keeps little memory that it has freed."""
+"""Options of glibc's allocator, with which a process keeps less free memory. Other C libraries ignore them."""
 
 from __future__ import annotations
 
 import contextlib
 import ctypes
 
-_M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
 _M_ARENA_MAX = -8
+_LARGE_BLOCK_BYTES = 1 << 20
 
 
-def configure_allocator(*, large_block_bytes: int) -> None:
-    """Call this before threads start. With another C library, it does nothing.
-
-    All threads get the same heap, so that memory which one frees can be used by another. A million keys with
-    `maxmemory 100mb` take 235 MB with one heap, and 324 MB with the default of eight per core.
-
-    A large block is mapped separately instead of extending the heap, so the system gets it back when it is freed. By
-    default, that is certain only from 32 MB on. The price is a page fault for each page of such a block.
-    """
+def _set_option(option: int, value: int) -> None:
     with contextlib.suppress(OSError, AttributeError):
-        mallopt = ctypes.CDLL(None).mallopt
-        mallopt(_M_ARENA_MAX, 1)
-        mallopt(_M_MMAP_THRESHOLD, large_block_bytes)
-        # The free end of the heap may be this long. Otherwise it would shrink and grow for each smaller block.
-        mallopt(_M_TRIM_THRESHOLD, 2 * large_block_bytes)
+        ctypes.CDLL(None).mallopt(option, value)
+
+
+def share_one_heap() -> None:
+    """Let all threads use the same heap, so that memory which one thread frees can be used by another.
+
+    Call this before threads start. Measured with a million keys and `maxmemory 100mb`: 235 MB resident with one heap,
+    324 MB with the default of eight per core.
+    """
+    _set_option(_M_ARENA_MAX, 1)
+
+
+def map_large_blocks() -> None:
+    """Keep large blocks out of the heap, so that the system gets them back when they are freed.
+
+    This suits a process that is mostly idle. In a node, the page faults would double the cost of large values.
+    """
+    _set_option(_M_MMAP_THRESHOLD, _LARGE_BLOCK_BYTES)

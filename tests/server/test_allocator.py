@@ -1,3 +1,5 @@
+"""Freed memory goes back to the system. Each test needs a new process, because free space in a heap would hide it."""
+
 import platform
 import subprocess
 import sys
@@ -8,18 +10,28 @@ from tools.cluster.harness import ROOT
 
 PROGRAM = """
 import os
-from respkv.server.allocator import configure_allocator
 from tools.soaking.usage import process_use
-
-configure_allocator(large_block_bytes=8 << 20)
+{setup}
 before = process_use(os.getpid()).allocated_bytes
 for _ in range(3):
-    block = b"x" * (8 << 20)
-    del block
+    {use}
+    {free}
 print(process_use(os.getpid()).allocated_bytes - before)
 """
 
 
-@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has these options")
-def test_a_large_block_goes_back_to_the_system_each_time():
-    assert int(subprocess.check_output([sys.executable, "-c", PROGRAM], cwd=ROOT)) < 1 << 20
+def kept_bytes(**parts):
+    return int(subprocess.check_output([sys.executable, "-c", PROGRAM.format(**parts)], cwd=ROOT))
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has this option")
+def test_the_buffer_of_an_upload():
+    setup = "from respkv.server.allocator import map_large_blocks; map_large_blocks()"
+    assert kept_bytes(setup=setup, use="block = b'x' * (8 << 20)", free="del block") < 1 << 20
+
+
+@pytest.mark.slow
+def test_the_lru_table_of_a_node_that_has_led_a_cache_during_failovers():
+    setup = "from respkv.keyspace.usage import Usage; usage = Usage(None, settings=None, rng=None)"
+    use = "for number in range(5000): usage.set_frequency(b'%d' % number, 5, now_ms=1)"
+    assert kept_bytes(setup=setup, use=use, free="usage.clear()") < 1 << 20

@@ -32,7 +32,7 @@ from respkv.backup.archive.storage import Storage, StorageFullError, StorageUnre
 from respkv.backup.archive.urls import open_storage
 from respkv.engine.archiving import Report, Role
 from respkv.errors import DamageError, StorageError
-from respkv.server.allocator import configure_allocator
+from respkv.server.allocator import map_large_blocks
 from respkv.server.children.child import NICENESS
 from respkv.storage.disk.files import make_directory
 from respkv.storage.disk.holds import ARCHIVE_MOUNT, HOLDS_NAME, hold_path
@@ -49,8 +49,6 @@ RETRY_MAX_S: Final = 30.0
 PROBLEM_LEN_MAX: Final = 400
 DISK_MARGIN_BYTES: Final = 128 << 20
 COMPACTION_BYTES_MAX: Final = 2 << 30
-LARGE_BLOCK_BYTES: Final = 1 << 20
-"""The child is idle most of the time, and should not keep the buffers of its last upload."""
 _CHOICES: Final = (
     "For a test copy or a restored cluster, stop the nodes and run `respkv adopt`. "
     "If the directories were only moved, send RESPKV CLAIM-ARCHIVE to one node"
@@ -257,7 +255,7 @@ def main(*, may_ask_node: bool = True) -> None:
     retention_s, min_free_bytes = map(int, sys.argv[5:7])
     setproctitle(f"respkv archive {directory}")
     os.nice(NICENESS)
-    configure_allocator(large_block_bytes=LARGE_BLOCK_BYTES)
+    map_large_blocks()
     # systemd sends SIGTERM to all processes of a unit at once. The child has to upload the node's last writes.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     threading.excepthook = lambda failure: _end(f"a bug: {failure.exc_value!r}")
