@@ -154,7 +154,7 @@ class Usage:
 
 
 def _new_table(*, item_bytes: int) -> memoryview:
-    """Return zeros outside the heap. A node may lead a cache only during a failover, and its heap would stay larger."""
+    """Return a table of zeros outside the heap, so that `Usage.clear` gives its memory back to the system."""
     return memoryview(mmap.mmap(-1, item_bytes * BUCKETS_COUNT * NOTES_PER_BUCKET, flags=mmap.MAP_PRIVATE))
 
 

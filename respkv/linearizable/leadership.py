@@ -599,7 +599,7 @@ class Leaderships:
         self._table, self._routed_here = table, [self._leaderships[group] for group in groups]
 
     def limit_known_keys(self, asking: _Leadership) -> bool:
-        """Forget the known keys if they take too much memory, and return whether they did.
+        """Forget the known keys if they take too much memory, and return whether they were forgotten.
 
         Another group that is in the middle of a batch keeps its keys, because the batch relies on them.
         """

@@ -47,7 +47,7 @@ class Feature(enum.StrEnum):
     """A feature that a mixed seed can draw. The comment on each says what counts as an effect."""
 
     REGIONS = "regions"  # A write crosses to another region.
-    SPREAD = "spread database"  # A client gets a reply from such a database. Likewise for the next two.
+    SPREAD = "distributed database"  # A client gets a reply from such a database. Likewise for the next two.
     TOGETHER = "database together"
     LINEARIZABLE = "linearizable database"
     MAXMEMORY = "maxmemory"  # A record leaves memory, or large collections fill it.
@@ -98,7 +98,7 @@ class Encounter(enum.StrEnum):
     SECTIONS_CRASH = "a crash while sections are written"
     COLD_ROOT = "a large collection that has left memory"
     PINNED_ROWS = "rows that wait for a reader"
-    SPILL = "a sync whose differences go to the tables"
+    SPILL = "a sync whose differences go to RocksDB"
     LAGGING = "a copy that refuses deltas"
     SLICES_WRITE = "a write between slices"
     SLICES_ENDING = "a deletion, an expiry or a flush between slices"

@@ -90,7 +90,7 @@ def _check_rows(store: Store, disk: Disk) -> Iterator[str]:
     if twice := [number for number, count in needed.items() if count > 1]:
         yield f"rows {twice[:8]} are listed twice"
     if any(key != COUNTER_KEY for _, key, _ in disk.rows(DROPPED_PARTITION, DROPPED_PARTITION + 1)):
-        yield "the tables have an entry about dropped rows, for which no freeze will come"
+        yield "RocksDB has an entry about dropped rows, for which no freeze will come"
     cold_bytes = [0] * store.layout.count
     for (number, key), root in roots.items():
         partition = from_tables(number)[0]

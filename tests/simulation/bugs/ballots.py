@@ -138,7 +138,7 @@ def new_leader_stamps_too_low() -> list[Patch]:
 @bug("keys known across ballots")
 def keys_known_across_ballots() -> list[Patch]:
     """A leader does not ask about keys that it has used under an earlier ballot."""
-    return [(Proposer, "_forget_keys", lambda self: None)]
+    return [(Proposer, "forget_keys", lambda self: None)]
 
 
 @bug("read not confirmed")
