@@ -34,6 +34,7 @@ from pathlib import Path
 from typing import ClassVar
 
 from respkv.config.memory import resident_bytes_max
+from respkv.storage.residency import ABSENT_KEYS_MAX
 from tools.cluster.harness import ROOT, Cluster, NodeProcess, running_cluster
 from tools.soaking.dataset import FIELD, KEY_BYTES
 from tools.soaking.failovers import describe_failovers, find_failovers
@@ -46,6 +47,8 @@ CLIENTS = 3
 REPLICAS = 3
 DATA_TIMES_MAXMEMORY = 4
 """The size of the values on each of the first nodes. With the node that joins, each has a quarter less."""
+UNUSED_DATABASE = 9
+MISSES_PER_COMMAND = 128
 REAPING_LAG_S = 30.0
 REAPING_S_MAX = 120.0
 SAMPLE_S_MAX = 5.0
@@ -162,6 +165,18 @@ class MixedRun:
             flush=True,
         )
         _finish(_start(client.fill for client in self._clients))
+        self._fill_negative_cache()
+
+    def _fill_negative_cache(self) -> None:
+        """Each node remembers a fixed number of absent keys, in about 10 MB.
+
+        The load alone would take over ten minutes to fill that cache, which would look like a leak.
+        """
+        with self._cluster[0].connect(timeout_s=STEP_S_MAX) as wire:
+            assert wire.ask_all([("SELECT", UNUSED_DATABASE), ("RESPKV", "QUORUM", "R", "all")]) == [b"OK"] * 2
+            for start in range(0, ABSENT_KEYS_MAX, MISSES_PER_COMMAND):
+                reply = wire.ask("MGET", *(f"once:{start + offset}" for offset in range(MISSES_PER_COMMAND)))
+                assert reply == [None] * MISSES_PER_COMMAND, f"absent keys have given {reply}"
 
     def play(self, *, rounds_in_quarter: int, round_s: float) -> None:
         options, ended = self._options, threading.Event()
