@@ -16,6 +16,7 @@ from respkv.placement.layout import Layout
 from respkv.simulation import caches, copies, cut_promises, elements, field_deadlines, groups, promises
 from respkv.simulation.backups import Backups
 from respkv.simulation.clients import Client, Reader, unanswered
+from respkv.simulation.disk import ProcessDied
 from respkv.simulation.encounters import Encounters
 from respkv.simulation.expiring_sets import ExpiringSets
 from respkv.simulation.faults import Faults
@@ -121,7 +122,7 @@ def _judge(scenario: Scenario, *, keep_trace: bool) -> Verdict:
         encounters.note_sections()
         found += load.check_history(backups.snapshots) if load else ()
         found += encounters.check_loading([*world.history.requests, *(load.history.requests if load else ())])
-    except Exception:
+    except (Exception, ProcessDied):  # A node also dies when a check reads a row that it lacks.
         found = [traceback.format_exc()]
     found += world.trace.problems
     if len(found) > VIOLATIONS_MAX:

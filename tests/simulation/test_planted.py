@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from respkv.simulation.disk import ProcessDied
 from respkv.simulation.seeds import draw
+from respkv.simulation.verdict import play
 from tests.simulation.bug import BUGS
 from tests.simulation.planted import (
     MIXED_BUGS,
@@ -63,3 +65,11 @@ def test_planted_bugs_fit_the_code_that_they_patch() -> None:
     for name, bug in BUGS.items():
         assert all(hasattr(owner, patched) for owner, patched, _ in bug.patches()), name
         adapt(draw(1), bug).settings()
+
+
+def test_a_node_that_dies_while_a_check_reads_its_rows_fails_the_seed(monkeypatch):
+    def die(*_):
+        raise ProcessDied
+
+    monkeypatch.setattr("respkv.simulation.verdict._play", die)
+    assert "ProcessDied" in play(draw(1)).violations[0]
