@@ -293,7 +293,7 @@ class Scenario:
 
     @property
     def members_expire(self) -> bool:
-        return self.fields and formats.MEMBER_EXPIRY.is_in(self.first_format)
+        return self.fields and formats.MEMBER_EXPIRY.is_in(min(self.first_format, self.newest_format))
 
     @property
     def has_streams(self) -> bool:

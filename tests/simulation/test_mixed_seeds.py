@@ -73,3 +73,9 @@ def test_a_paged_seed_keeps_the_format_that_its_shards_need():
         assert formats.SHARDS.is_in(scenario.newest_format)
         if scenario.linearizable == 0 or "db0-consistency" in scenario.directives:
             assert formats.SHARDS.is_in(scenario.first_format)
+
+
+def test_members_do_not_expire_on_nodes_that_lack_the_format():
+    scenarios = [each for each in map(draw_mixed, range(400)) if each.fields and each.newest_format < 9]
+    assert scenarios
+    assert not any(each.members_expire for each in scenarios)
