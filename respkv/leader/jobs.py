@@ -81,6 +81,7 @@ class Job:
         "parts",
         "parts_left",
         "quorum",
+        "refusal",
         "reply",
         "resp",
         "restarts_left",
@@ -138,6 +139,8 @@ class Job:
         """The SHA1s of all scripts that other nodes were already asked for. A transaction can have several."""
         self.restarts_left = RESTARTS_MAX
         self.reply = b""
+        self.refusal = b""
+        """The last reply that the command has got instead of running."""
         self.has_replaced = False
         self.events: list[Event | Message] = NO_ITEMS
         """The messages that the command has published, and its keyspace events if notifications are on."""
@@ -198,7 +201,10 @@ class Job:
 
     def refuse(self, error: ClientError) -> None:
         """Reply to each call with an error."""
-        self.reply = error.reply() * self.count()
+        self.reply = self.refusal = error.reply() * self.count()
+
+    def is_refused(self) -> bool:
+        return bool(self.reply) and self.reply == self.refusal
 
     def fail(self, error: ClientError) -> None:
         """End with an error."""

@@ -490,6 +490,14 @@ class _Leadership:
             job.has_replaced = False
             job.fail(error)
 
+    @staticmethod
+    def _end_refused(batch: CommandBatch) -> None:
+        """Send the refusals. If retried here, such a command would overtake earlier ones that wait for a script."""
+        refused = [job for job in batch.jobs if job.is_refused()]
+        batch.keep_only([job for job in batch.jobs if not job.is_refused()])
+        for job in refused:
+            job.finish()
+
     def _end_late(self, batch: CommandBatch, now: float) -> None:
         for job in batch.take_late(now):
             job.fail(NO_MAJORITY)
@@ -509,6 +517,7 @@ class _Leadership:
         self._outvoted_since = min(self._outvoted_since, turn.now) if follower else math.inf
         self._answer_resigning()
         batch.keep_only([job for job in batch.jobs if not isinstance(job, _Upkeep)])
+        self._end_refused(batch)
         if follower and not batch.jobs:
             # Do not pause: commands that are only passed on (rule 5) must not wait, and `_Upkeep` has its own timer.
             return

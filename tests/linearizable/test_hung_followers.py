@@ -126,3 +126,25 @@ def test_a_wait_that_is_sent_back_does_not_hide_a_dead_connection():
         return scene.world.schedule.now - began
 
     assert failover_s("BLPOP k 0") <= failover_s("BLPOP other 0") + 0.01
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("outage_s", [0.02, 0.1, 0.3])
+def test_a_refused_write_does_not_overtake_a_read_that_waits_for_a_long_script(outage_s):
+    """Without a majority, the write is refused while the read is held. Then the round of that refusal fails."""
+    scene = BallotScene(5, look_s=0.02)
+    leader, origin, *others = scene.replicas
+    assert scene.call(origin, "SET other old") == b"OK"
+    scene.rest()
+    scene.node(leader).scripts.clock = ticking_clock()
+    claim = scene.trap(lambda message: message.target == leader and ISOLATE in message.body)
+    scene.begin(origin).send([[b"EVAL", LONG_INCR, b"1", b"k"]])
+    scene.wait_until(lambda: claim.caught, step_s=0.01)
+    pipeline = scene.begin(leader, "GET other", "SET other new")
+    scene.run(0.05)
+    for index in others:
+        scene.process(index).kill(power_lost=False)
+    scene.run(outage_s)
+    for index in others:
+        scene.process(index).start()
+    assert scene.end(pipeline)[0] in {b"old", "NOQUORUM"}
