@@ -82,6 +82,7 @@ class CommandBatch:
         "asked_at",
         "equal_keys",
         "events",
+        "has_run",
         "is_repeated",
         "jobs",
         "keys",
@@ -116,6 +117,8 @@ class CommandBatch:
         """When its version check was sent."""
         self.is_repeated = False
         """Whether that check repeats one that has crossed a gap."""
+        self.has_run = False
+        """Whether its commands have begun to run. Until then, any of them may yet be held."""
         self.syncs_count = 0
         """How often the batch has waited because a large collection differed between replicas."""
         self.events: list[Event | Message] = NO_ITEMS
@@ -329,6 +332,9 @@ class PartitionQueue:
         was too long for a Paxos proposal."""
         self.last: WriteBatch | None = None
         """The last write that needed other nodes."""
+
+    def has_pending_batch(self) -> bool:
+        return self.batch is not None and not self.batch.has_run
 
     def take_all(self) -> list[Job]:
         """Remove and return all waiting commands."""

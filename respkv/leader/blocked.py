@@ -31,13 +31,15 @@ Rule 11: A command that follows others in its pipeline (`Job.follows`) is held w
 held in its scope. Otherwise it could overtake that one.
 Rule 12: In a linearizable database, nothing is taken for a node that was not heard lately (see
 `linearizable.waiting_nodes`). If a batch reaches such a wait unexpectedly, the wait runs with the next batch.
+Rule 13: Held commands do not resume while their queue has a batch that has yet to run. It may contain the rest of
+their pipeline, which has to be held behind them.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 
@@ -86,6 +88,12 @@ _RESERVED: Final = QuorumTimeoutError(
 )
 
 
+class Queue(Protocol):
+    """What this file needs of a `batching.PartitionQueue`."""
+
+    def has_pending_batch(self) -> bool: ...
+
+
 def _has_failed(job: Job) -> bool:
     """Return whether an error has replaced the reply. A broken link does not count: the claim may be in transit."""
     return job.reply.startswith(b"-")
@@ -110,7 +118,7 @@ class BlockedCommands:
         execute: Callable[[Job], None],
         resume: Callable[[list[Job]], None],
         taking: frozenset[bytes],
-        home_of: Callable[[bytes], int],
+        queue_of: Callable[[bytes], Queue],
     ) -> None:
         """`execute` runs a command now. `resume` runs commands ahead of those that have arrived after them.
 
@@ -118,8 +126,8 @@ class BlockedCommands:
         a thousand consumers would make all others check again.
         """
         self._taking = taking
-        self._home_of = home_of
-        """Returns the same number for all keys of one linearizable database or shard."""
+        self._queue_of = queue_of
+        """Returns the same queue for all keys of one linearizable database or shard."""
         self._turn = turn
         self._keyspace = keyspace
         self._reservations = reservations
@@ -157,6 +165,8 @@ class BlockedCommands:
         """For the linearizable batch that runs: since when a node must have been heard (rule 12)."""
         self._is_released = False
         """Whether a reservation has ended, so that the held commands can continue."""
+        self.delayed: set[Queue] = set()
+        """The queues whose held commands resume once their pending batch has run or failed (rule 13)."""
 
     def __len__(self) -> int:
         """Return the number of clients that wait for an element."""
@@ -240,18 +250,21 @@ class BlockedCommands:
             for key in busy.keys() & (keys or job.keys):
                 job.refuse(BusyScriptError(is_function=busy[key]))
                 return True
+        self._add_held(job)
+        return True
+
+    def _add_held(self, job: Job) -> None:
         self._held.append(job)
         self._held_keys.update(job.keys)
         if job.words[0] != WAIT:
             self._held_scopes.add((job.source(), scope_of(job.keys[0])))
         self._held_due = min(self._held_due, job.write_by)
-        return True
 
     def _first_in_group(self, key: bytes, others: Iterable[bytes]) -> list[bytes]:
         """Return the first of `others` that is in the same database or shard as `key`, as a list of at most one."""
-        home = self._home_of(key)
+        queue = self._queue_of(key)
         for other in others:
-            if self._home_of(other) == home:
+            if self._queue_of(other) is queue:
                 return [other]
         return []
 
@@ -582,25 +595,39 @@ class BlockedCommands:
 
     def end_run(self) -> None:
         """Resume the held commands if a reservation has ended."""
-        if self._is_released:
-            self._is_released = False
-            held, self._held = self._held, []
-            self._held_keys.clear()
-            self._held_scopes.clear()
-            self._held_due = math.inf
-            # Waits arrive in any order (rule 1). Sort them by age, and leave the other commands in their places.
-            waits = iter(
-                sorted([job for job in held if job.words[0] == WAIT], key=lambda job: decode_wait(job.words[1]).since)
-            )
-            self._resume([next(waits) if job.words[0] == WAIT else job for job in held])
+        if self._is_released or self._has_delay_ended():
+            self._resume_held()
         has_waits = bool(self._waits or self._held or self._collecting) or self._offers.has_waiting()
         self._reservations.follow(has_waits=has_waits)
+
+    def _has_delay_ended(self) -> bool:
+        return any(not queue.has_pending_batch() for queue in self.delayed)
+
+    def _resume_held(self) -> None:
+        held, self._held = self._held, []
+        self._held_keys.clear()
+        self._held_scopes.clear()
+        self._held_due = math.inf
+        queues = [self._queue_of(job.keys[0]) for job in held]
+        due, self._is_released = set(queues) if self._is_released else self.delayed, False
+        self.delayed = {queue for queue in due if queue.has_pending_batch()}
+        free: list[Job] = []
+        for job, queue in zip(held, queues, strict=True):
+            if queue in due and queue not in self.delayed:
+                free.append(job)
+            else:
+                self._add_held(job)
+        # Waits arrive in any order (rule 1). Sort them by age, and leave the other commands in their places.
+        waits = iter(
+            sorted([job for job in free if job.words[0] == WAIT], key=lambda job: decode_wait(job.words[1]).since)
+        )
+        self._resume([next(waits) if job.words[0] == WAIT else job for job in free])
 
     # --- time
 
     def next_due(self) -> float:
         """Return when `expire` has to be called again."""
-        if self._unresponsive and self._orphaned_scripts():
+        if self._has_delay_ended() or (self._unresponsive and self._orphaned_scripts()):
             return self._turn.now
         ends = [self._reservations.next_end(), self._offers.next_due(), *map(self._claim_by, self._unclaimed.values())]
         return min([self._look_at, self._held_due, *ends, *self._collecting.values(), self._waits.next_due()])
@@ -616,7 +643,7 @@ class BlockedCommands:
 
     def expire(self) -> None:
         assert (
-            self._reservations.reserved or self._is_released or not self._held
+            self._reservations.reserved or self._is_released or self.delayed or not self._held
         )  # Rule 4: a timeout frees each held command.
         now = self._turn.now
         freed = {key for key, until in self._collecting.items() if until <= now}

@@ -24,9 +24,7 @@ from respkv.keyspace import expiring
 from respkv.keyspace.events import Event, Message
 from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.keyspace.rules import Rules
-from respkv.leader.batching import (
-    CommandBatch,
-)
+from respkv.leader.batching import CommandBatch, PartitionQueue
 from respkv.leader.blocked import BlockedCommands
 from respkv.leader.host import CommandHost
 from respkv.leader.internal_names import BARRIER, CLOSE, ELSEWHERE, WAIT
@@ -68,7 +66,7 @@ class CommandRunner:
         growing: frozenset[Run],
         taking: frozenset[bytes],
         resume: Callable[[list[Job]], None],
-        home_of: Callable[[bytes], int],
+        queue_of: Callable[[bytes], PartitionQueue],
         leads: Callable[[int], bool],
         internal_error: Callable[[Exception], object],
     ) -> None:
@@ -93,7 +91,7 @@ class CommandRunner:
             execute=self.execute,
             resume=resume,
             taking=taking,
-            home_of=home_of,
+            queue_of=queue_of,
         )
 
     def rehearse(self, batch: CommandBatch, *, known: Container[bytes], rules: Rules) -> list[bytes]:
@@ -109,7 +107,7 @@ class CommandRunner:
 
     def run_jobs(self, batch: CommandBatch, partition: int, *, bytes_max: int) -> None:
         """Run the commands in order. The batch keeps the commands that have a reply, and gains the served waits."""
-        keyspace = self._keyspace
+        keyspace, batch.has_run = self._keyspace, True
         write_error = self._write_error(batch, partition, is_deletion=False)
         deletion_error = None if write_error is None else self._write_error(batch, partition, is_deletion=True)
         served: list[Job] = []
