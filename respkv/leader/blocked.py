@@ -32,7 +32,7 @@ held in its scope. Otherwise it could overtake that one.
 Rule 12: In a linearizable database, nothing is taken for a node that was not heard lately (see
 `linearizable.waiting_nodes`). If a batch reaches such a wait unexpectedly, the wait runs with the next batch.
 Rule 13: Held commands do not resume while their queue has a batch that has yet to run. It may contain the rest of
-their pipeline, which has to be held behind them.
+their pipeline, which has to be held behind them. If a linearizable batch goes to another leader, they go first.
 """
 
 from __future__ import annotations
@@ -678,6 +678,12 @@ class BlockedCommands:
 
     def has_held(self) -> bool:
         return len(self._held) > 0
+
+    def take_held(self, queue: Queue) -> list[Job]:
+        """Remove and return the held commands of a queue, in the order of their arrival."""
+        taken = [job for job in self._held if self._queue_of(job.keys[0]) is queue]
+        self._drop_held(taken)
+        return taken
 
     def _drop_held(self, jobs: list[Job]) -> None:
         """Remove some held commands. Those that were held only because they share a key with them can then resume."""

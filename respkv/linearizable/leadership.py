@@ -251,8 +251,7 @@ class _Leadership:
         if not leads or self._is_outbid():
             self._give_up()
         if not leads:
-            jobs, batch.jobs = batch.jobs, []
-            self._executor.others.redirect(jobs)
+            self._executor.others.redirect(self._take_unstarted(batch))
             return b""
         self._pass_on(batch)
         if not batch.jobs:
@@ -280,6 +279,11 @@ class _Leadership:
         # Compiled code must not yield inside `except` (rule 4 of `compilation.py`).
         yield from self._try_again(batch, follower=follower, is_late=is_late)
         return b""
+
+    def _take_unstarted(self, batch: CommandBatch) -> list[Job]:
+        """Remove and return the commands of a batch, behind the earlier ones that wait for a reservation."""
+        jobs, batch.jobs = batch.jobs, []
+        return self._executor.waits.take_held(batch.queues[0]) + jobs
 
     def _refill(self, batch: CommandBatch) -> None:
         """Fail the commands that have timed out by now, and add those that have arrived meanwhile.
@@ -380,8 +384,7 @@ class _Leadership:
     def _pass_all(self, batch: CommandBatch) -> None:
         """Send all commands to the next leader, even those that have reached the limit of hops."""
         self._give_up()
-        jobs, batch.jobs = batch.jobs + batch.queues[0].take_all(), []
-        for job in jobs:
+        for job in self._take_unstarted(batch) + batch.queues[0].take_all():
             if not isinstance(job, _Upkeep):
                 job.hops_count = HOPS_MAX - 1
                 self._owner.pass_on(job, self._coordinator.table.first_live[self._home])
