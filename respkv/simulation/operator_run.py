@@ -389,7 +389,7 @@ class OperatorRun:
 
     def _due(self, hosts: list[Host], line: str, value: str) -> Due | None:
         """Return what an edit must bring about, unless it may race with an earlier change or is without effect."""
-        readers = {host.index for host in hosts if host.read.value(line) != value}
+        readers = {host.index for host in hosts if value not in {host.read.value(line), host.right.value(line)}}
         if line in self._intentions.unsettled or not readers or not (running := self._right_hosts()):
             return None
         is_for_all = hosts == self._members

@@ -28,6 +28,17 @@ STORIES = {
         [("join", 397240595), ("join", 495768446), ("revoke", 1059707636)],
     ),
     "commands during a rollout": (3, [("overrule", 3)]),
+    "a rollout that changes no file undoes no command, although a member has foreign files": (
+        616446667,
+        [
+            ("save", 829560745),
+            ("heal", 825397536),
+            ("command", 828716283),
+            ("overrule", 49757454),
+            ("wrong_files", 629354416),
+            ("roll_out", 51886105),
+        ],
+    ),
 }
 """The seed of a cluster, and the few actions that replace its own. A change of the node does not shift them."""
 
