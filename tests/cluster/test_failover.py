@@ -62,6 +62,23 @@ def test_a_dead_connection_is_dialled_again():
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("down_s", [1.0, 1.07, 1.14])
+def test_a_new_process_that_has_answered_gets_no_more_time_to_dial(down_s):
+    """The gray seed 616446580 found this."""
+    scene = strict_scene()
+    scene.process(0).kill(power_lost=False)
+    scene.run(down_s)
+    peers = [scene.node(index).membership._peers[scene.process(0).me] for index in (1, 2)]
+    former = peers[0].member.generation
+    scene.process(0).start()
+    scene.wait_until(lambda: all(peer.member.generation > former and peer.link_open for peer in peers), step_s=0.001)
+    for index in (1, 2):
+        scene.send(index, f"SET k{index} v")
+    scene.run(5 * DELAY_S)
+    hang_until_unfit(scene)
+
+
+@pytest.mark.slow
 def test_one_complaint_moves_nothing():
     scene = strict_scene()
     scene.world.network.reset(scene.process(1), scene.process(0))
