@@ -63,11 +63,18 @@ def test_a_busy_worker_outlives_each_node(nodes: Cluster, program: str) -> None:
     entry, third = (node for node in nodes.nodes if node is not leader)
     with running([program], entry=entry) as worker:
         wait_until("the worker is busy", progress_of(worker, entry), within_s=60)
-        # If the start of the worker has stalled the leader, another node leads until its probation ends.
-        wait_until("it leads the queue", lambda: leader_of_queue(nodes) is leader)
+
+        def hangs_during_a_write() -> bool:
+            """A read or a blocking pop is retried at the next leader instead, and closes no connection."""
+            leader.signal(signal.SIGCONT)
+            # After a stall, another node leads until the probation ends.
+            wait_until("it leads the queue", lambda: leader_of_queue(nodes) is leader)
+            leader.signal(signal.SIGSTOP)
+            wait_until("the worker goes on", progress_of(worker, entry))
+            return entry.info("respkv")["respkv_clients_closed_on_timeout"] != "0"
+
         # The leader dies with a command of the worker that it has not answered.
-        leader.signal(signal.SIGSTOP)
-        wait_until("a connection was closed", lambda: entry.info("respkv")["respkv_clients_closed_on_timeout"] != "0")
+        wait_until("a connection was closed", hangs_during_a_write)
         for victim, witness in ((leader, entry), (third, entry), (entry, third)):
             victim.kill()
             if victim is not entry:
