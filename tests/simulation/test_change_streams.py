@@ -230,3 +230,28 @@ def test_a_replica_that_is_rebuilt_in_place_names_the_keys_that_it_lacked() -> N
     scene.run(5.0)
     assert scene.node(late).replica.rebuilding
     assert set(scene.news()) == {f"{key} changed"}
+
+
+@pytest.mark.slow
+def test_a_crash_before_the_turn_after_a_freeze_causes_no_rescan():
+    """The mixed seed 248943938 found this. A real freeze cannot end while the event loop stands still."""
+    scene = Apart()
+    process, node = scene.process(scene.owner), scene.node(scene.owner)
+    scene.write(scene.keys[0])
+    scene.news()
+    obey = process.disk.obey
+
+    def stop_at_freeze(departures):
+        obey(departures)
+        if departures.freeze is not None:
+            process.disk.obey = obey
+            process.stop(5)
+
+    process.disk.obey = stop_at_freeze
+    node.freeze_soon()
+    scene.run(1)
+    assert process.disk.obey == obey
+    process.kill()
+    process.start()
+    scene.wait_for_rest()
+    assert not [entry for entry in scene.news() if "rescan" in entry]
