@@ -122,6 +122,14 @@ class LiveNodes:
         epoch, _, count = str(self._membership.application_value(node, published.CLEANUP)).partition(".")
         return not (count == "0" and epoch.isdecimal() and int(epoch) >= ring.members[ring.places[node]].since)
 
+    def has_only_current_copies(self, node: NodeId) -> bool:
+        """Return whether no copy of a node can bring back a value whose tombstone was reaped.
+
+        That also holds for a new member without partitions once it has cleaned up, and so may serve as a fallback.
+        """
+        is_outdated = bool(self._membership.application_value(node, published.OUTDATED))
+        return node in self._cluster.ring.places and not is_outdated and not self.may_have_old_copies(node)
+
     def behind(self) -> frozenset[NodeId]:
         """Return the members that are known to lack writes.
 

@@ -628,7 +628,7 @@ class CollectionSyncs:
             self._local.operations.start(self._take(request.source, key), on_done=partial(self._taken, request, key))
 
     def _may_take(self, source: NodeId, key: bytes) -> bool:
-        return not self._local.replica.refusal(source, [key]) and not self._local.live.has_missed_reaping(source)
+        return not self._local.replica.refusal(source, [key]) and self._local.live.has_only_current_copies(source)
 
     def _take(self, source: NodeId, key: bytes) -> Steps:
         is_taken = yield from self.sync_collection(source, key, gives=False)

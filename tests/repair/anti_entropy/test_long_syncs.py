@@ -239,3 +239,19 @@ def test_the_reply_of_a_deputy_fails_if_its_leader_has_become_unfit() -> None:
     leader.topology.follow_fitness()
     scene.wait_until(lambda: not client.waiting, step_s=0.01)
     assert str(client.replies[0]).startswith("TIMEOUT the key's leader")
+
+
+def test_a_fallback_that_has_never_held_a_partition_delivers_a_large_collection():
+    """The seed 248943898 with expiring fields found this."""
+    scene = Scene(nodes=4, newcomers=1, directives={"anti-entropy-interval": "3"})
+    scene.process(2).kill()
+    scene.process(3).start()
+    scene.run(8)
+    push(scene, 0, "key", range(COUNT))
+    assert scene.ask(0, f"RESPKV LEAVE {scene.process(3).me}") == [b"OK"]
+    assert scene.node(3).hints.rows
+    scene.process(2).start()
+    scene.wait_for_rest()
+    assert scene.node(0).cluster.ring.is_outsider(scene.process(3).me)
+    # A node that leaves gives its hints to the live replicas, and anti-entropy repairs the third.
+    scene.wait_until(lambda: lengths(scene, "key") == [COUNT] * 3)
