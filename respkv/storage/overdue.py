@@ -6,6 +6,8 @@ tables meanwhile. A hash is also overdue once all its fields have expired.
 Rule 1: `Expiry` adds the keys that are in memory. A key is no longer counted once its record changes.
 Rule 2: Of the keys that are only in the tables, exactly those that expired before `before_ms` are counted. So `Expiry`
 raises `before_ms` only after it has loaded the keys that expired before the new time.
+Rule 3: A counted key that leaves memory before that is remembered by its hash. Otherwise it would have to be loaded
+again, and `before_ms` might never pass it. Beyond `EARLY_KEYS_MAX` such a key is not counted, so DBSIZE includes it.
 """
 
 from __future__ import annotations
@@ -16,13 +18,26 @@ from typing import Final
 from respkv.databases import is_linearizable
 from respkv.versions.records import hidden_from_ms
 
+EARLY_KEYS_MAX = 50_000
+"""They take about 6 MB. Not `Final`, so that tests can change it in compiled code too."""
 _NO_KEYS: Final[dict[bytes, int]] = {}
 
 
 class Overdue:
     """The overdue keys of a store. Sizes are `entry_bytes`."""
 
-    __slots__ = ("_dropped", "_keys", "before_ms", "counts", "dropped_bytes", "memory_bytes", "total", "waiting")
+    __slots__ = (
+        "_dropped",
+        "_early",
+        "_keys",
+        "before_ms",
+        "counts",
+        "dropped_bytes",
+        "memory_bytes",
+        "total",
+        "undercounted",
+        "waiting",
+    )
 
     def __init__(self, *, partitions_count: int) -> None:
         self.counts: list[int] = [0] * partitions_count
@@ -38,6 +53,10 @@ class Overdue:
         self.before_ms = 0
         self.waiting: set[int] = set()
         """The partitions whose overdue keys wait for a replica. Meanwhile their dropped keys are in no timetable."""
+        self._early: dict[int, int] = {}
+        """When each key of rule 3 expired, by the hash of its name."""
+        self.undercounted: set[int] = set()
+        """The waiting partitions that may have more dropped keys than are counted."""
 
     def _count(self, partition: int, change: int) -> None:
         self.counts[partition] += change
@@ -51,7 +70,24 @@ class Overdue:
 
     def covers(self, key: bytes, record: bytes) -> bool:
         """Return whether a record counts as overdue while it is only in the tables."""
+        if self._early and self._early.get(hash(key)) == hidden_from_ms(record):
+            return True
         return self.before_ms > 0 and hidden_from_ms(record) < self.before_ms and not is_linearizable(key)
+
+    def try_cover(self, partition: int, key: bytes, record: bytes) -> bool:
+        """Let an overdue key stay counted when it leaves memory (rule 3). Returns False if there is no room."""
+        if not self.covers(key, record):
+            if len(self._early) >= EARLY_KEYS_MAX:
+                self.undercounted.add(partition)
+                return False
+            self._early[hash(key)] = hidden_from_ms(record)
+        return True
+
+    def advance(self, before_ms: int) -> None:
+        """Note that all keys that expired before a time have been loaded."""
+        if before_ms > self.before_ms:
+            self.before_ms = before_ms
+            self._early = {name: at_ms for name, at_ms in self._early.items() if at_ms >= before_ms}
 
     def add(self, partition: int, key: bytes, size: int) -> None:
         keys = self._keys.setdefault(partition, {})

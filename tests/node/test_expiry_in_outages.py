@@ -7,6 +7,7 @@ import itertools
 import pytest
 
 from respkv.datatypes.types import unexpired
+from respkv.storage import overdue
 from respkv.storage.section_cache import REMOVED_PER_TURN, STEPS_S_PER_TURN
 from tests.simulation.scene import Scene, both_ways
 from tests.simulation.streamed import Streamed
@@ -144,3 +145,22 @@ def test_a_step_stays_short_for_replicas_whose_sections_are_on_disk():
         totals.append(sum(node.coordinator.statistics.keys.expired_fields_total for node in nodes))
     assert totals[-1] == 5000
     assert max(after - before for before, after in itertools.pairwise(totals)) == REMOVED_PER_TURN
+
+
+@pytest.mark.parametrize(("maxmemory", "count", "room"), [("1", 5, 5), ("20kb", 600, 600), ("20kb", 600, 0)])
+def test_expired_keys_that_wait_on_disk_are_not_loaded_again_and_again(monkeypatch, maxmemory, count, room):
+    """The seed 248943898 with expiring fields found this."""
+    monkeypatch.setattr(overdue, "EARLY_KEYS_MAX", room)
+    scene = Scene(nodes=2, directives=UNSAFE | {"read-quorum": "1", "maxmemory": maxmemory})
+    take_down(scene, 1)
+    at_s = int(scene.ask(0, "TIME")[0][0]) + 10
+    scene.ask(0, *[line for key in range(count) for line in (f"HSET {key} f 1", f"EXPIREAT {key} {at_s}")])
+    scene.node(0).freeze_soon()
+    scene.run(20)
+    loads_count = scene.node(0).load_queue._token
+    scene.run(2)
+    assert scene.node(0).load_queue._token == loads_count
+    assert (scene.ask(0, "DBSIZE") == [0]) == (room >= count)
+    scene.process(1).start()
+    scene.wait_until(lambda: not any(sum(node.store.key_counts.live) for _, node in scene.world.nodes()), within_s=120)
+    assert scene.node(0).store.key_counts.overdue.total == 0

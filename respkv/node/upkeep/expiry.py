@@ -272,13 +272,14 @@ class Expiry:
             count += len(overdue.in_memory(partition))
             for key in overdue.in_memory(partition):
                 key_counts.postpone(partition, key, wall_ms, now_ms=wall_ms)
-            if overdue.dropped_count(partition):
+            if overdue.dropped_count(partition) or partition in overdue.undercounted:
+                overdue.undercounted.discard(partition)
                 cold.leave_out(wall_ms)
         if overdue.waiting:
             unseen_ms = min(
                 cold.first_ms(), cold.complete_before_ms, self._sweep_from_ms, *self._loading_from_ms, wall_ms
             )
-            overdue.before_ms = max(overdue.before_ms, unseen_ms - TICK_MS)
+            overdue.advance(unseen_ms - TICK_MS)
 
     def _is_overdue(self, partition: int, key: bytes, record: bytes, wall_ms: int) -> bool:
         """Return whether a collection has expired as a whole or with all its elements, and has to stay."""
