@@ -245,3 +245,15 @@ def test_commands_in_flight_at_two_nodes_take_six_round_trips_after_the_verdict(
     scene.wait_until(lambda: all(scene.node(index).membership.fitness.unfit for index in healthy), step_s=0.005)
     scene.run(6.8 * (scene.world.scenario.round_trip_s + scene.world.scenario.jitter_s / 2))
     assert [client.history.requests[-1].reply for client in clients] == [1, 1]
+
+
+@pytest.mark.slow
+def test_a_node_that_starts_without_a_quorum_in_its_region_delays_no_command():
+    """The mixed, paged seed 248943867 found this. Each command waited `request-timeout` for the start to end."""
+    scene = three_regions("ap ap eu eu us us")
+    scene.kill_region("ap")
+    scene.process(0).start()
+    scene.run(8)
+    replies, took_s = scene.timed(0, "SELECT 2", "INCR counter")
+    assert (replies[1], took_s < 0.5) == (1, True)
+    assert str(scene.ask(0, "SELECT 0", "GET key")[1]).startswith("NOQUORUM")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from respkv.cluster.fitness import CLOCK
 from tests.simulation.scene import Scene, both_ways
 
 
@@ -77,3 +78,25 @@ def test_a_leader_waits_again_for_a_node_that_is_no_longer_suspected() -> None:
     replies, took_s = scene.timed(1, f"INCR {key}")
     assert replies == [2]
     assert 0.2 <= took_s < 1.0
+
+
+@pytest.mark.slow
+def test_a_check_in_flight_stops_waiting_for_a_node_that_becomes_unfit():
+    """The gray seed 248944757 found this. Such a node is still heard, but its answers are late."""
+    scene = Scene(nodes=3)
+    key = scene.key_of(primary=1)
+    scene.world.network.reset(scene.process(1), scene.process(2))
+    scene.run(0.01)
+    scene.wait_until(lambda: scene.process(2).me in scene.node(1).coordinator.table.usable, step_s=0.01)
+    scene.cut((1, 0))
+    client = scene.send(1, f"INCR {key}")
+    scene.run(0.02)
+    assert client.waiting
+    late = scene.node(0)
+    late.membership.fitness.set_fault(CLOCK, "its clock is wrong")
+    late.membership.review(late.coordinator.turn.now)
+    late.topology.follow_fitness()
+    scene.wait_until(lambda: scene.process(0).me in scene.node(1).coordinator.table.unfit, step_s=0.005)
+    scene.run(0.02)
+    assert not client.waiting
+    assert scene.ask(1, f"GET {key}") == [b"1"]
