@@ -213,7 +213,8 @@ def test_the_page_shows_regions_and_their_lag_and_cuts_and_heals_their_link(tmp_
         expect(page.locator("#verdict")).not_to_contain_text("recover")
         expect(page.locator("#regions tr.down")).to_contain_text(re.compile(r"cut off.*\d s"))
         expect(page.locator("#nodes tr.up")).to_have_count(2)
-        assert f'respkv_region_nodes_up{{node="{HOST}:{us}",to_region="eu"}} 0.0' in request(place, "/metrics")[1]
+        unreachable = f'respkv_region_nodes_up{{node="{HOST}:{us}",to_region="eu"}} 0.0'
+        wait_until("us misses eu", lambda: unreachable in request(place, "/metrics")[1])
         assert ask(eu, "GET", "k") is None
         assert page.evaluate("document.documentElement.scrollWidth") == 400
 
