@@ -8,12 +8,13 @@ import re
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import IO
 
 from respkv.cli.processes import dying_with
-from tools.cluster.harness import PATIENCE_S, ROOT
+from tools.cluster.harness import LOG_LINES_SHOWN, PATIENCE_S, ROOT
 from tools.cluster.wire import wire_to
 
 RESPKV = (sys.executable, "-m", "respkv")
@@ -35,15 +36,29 @@ class Supervisor:
         )
         assert self.process.stdout is not None
         self._output: IO[str] = self.process.stdout
+        self._folder = folder
         self.said = ""
 
     def read_until(self, text: str) -> str:
         """Wait for a line with this text, and return all output up to it."""
-        while text not in self.said:
-            line = self._output.readline()
-            assert line, f"it ended without {text!r}:\n{self.said}"
-            self.said += line
+        deadline = threading.Timer(PATIENCE_S, self.process.kill)
+        deadline.start()
+        try:
+            while text not in self.said:
+                line = self._output.readline()
+                assert line, f"it ended or timed out without {text!r}:\n{self.said}{self._log_tails()}"
+                self.said += line
+        finally:
+            deadline.cancel()
+            deadline.join()
         return self.said
+
+    def _log_tails(self) -> str:
+        return "\n".join(
+            f"{path.relative_to(self._folder)}: {line}"
+            for path in sorted(self._folder.glob("*/respkv.log"))
+            for line in path.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:]
+        )
 
     def nodes(self) -> dict[str, tuple[int, int, list[str]]]:
         """Return the port, process id and start command of each node in the banner, by its name."""
