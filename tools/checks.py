@@ -32,7 +32,8 @@ BACKGROUND_STEPS = {
     "types": ["mypy"],
 }
 """They take from seconds to a minute, so they run while the tests wait for their nodes."""
-ON_WORKERS = ["-n", "3", "--dist", "loadgroup"]
+WORKERS_COUNT = 3
+ON_WORKERS = ["-n", str(WORKERS_COUNT), "--dist", "loadgroup"]
 """Options of pytest-xdist. Tests with real nodes often wait, so three workers keep two cores busy. `tests/conftest.py`
 makes the groups."""
 SHOW_SLOWEST = "--durations=10"
@@ -63,11 +64,12 @@ def has_passed(name: str, check: subprocess.Popen[str]) -> bool:
     return not check.returncode
 
 
-def run_pytest(name: str, options: list[str], output: IO[str] | None = None) -> int:
+def run_pytest(name: str, options: list[str], output: IO[str] | None = None, *, first_port_share: int = 0) -> int:
     """Run pytest and return its exit code."""
     started = time.monotonic()
     command = [*PYTEST, *ON_WORKERS, SHOW_SLOWEST, *[f"--ignore={test}" for test in STATIC_TESTS], *options]
-    code = subprocess.run(command, stdout=output, check=False).returncode
+    variables = os.environ | {"FIRST_PORT_SHARE": str(first_port_share)}
+    code = subprocess.run(command, stdout=output, env=variables, check=False).returncode
     verdict = {0: "ok", EXIT_NO_TESTS: "none selected"}.get(code, f"FAILED (exit code {code})")
     print(f"{name:<18}{verdict}  {time.monotonic() - started:.1f} s", file=output, flush=True)
     return code
@@ -91,7 +93,8 @@ def run_tests(arguments: list[str], *, has_paths: bool) -> int:
         return run_pytest("tests", options)
     # A process loads either the sources or the compiled code. The scenes use the cores while real nodes wait.
     with tempfile.TemporaryFile("a+") as output, ThreadPoolExecutor() as pool:
-        scenes = pool.submit(run_pytest, "compiled scenes", ["-n", "2", *options, "--compiled-scenes=only"], output)
+        of_scenes = ["-n", "2", *options, "--compiled-scenes=only"]
+        scenes = pool.submit(run_pytest, "compiled scenes", of_scenes, output, first_port_share=WORKERS_COUNT)
         codes = [run_pytest("tests", [*options, "--compiled-scenes=without"])]
         print("waiting for the compiled scenes", flush=True)
         codes.append(scenes.result())

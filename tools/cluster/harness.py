@@ -44,9 +44,11 @@ HOST = "127.0.0.1"
 CLUSTER_PORT_OFFSET = 10_000
 _SHARES, _BLOCK = 5, 500
 _WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-PORTS = [port for port in range(20000, 32500) if port // _BLOCK % _SHARES == _WORKER % _SHARES]
+_SHARE = (int(os.environ.get("FIRST_PORT_SHARE", "0")) + _WORKER) % _SHARES
+PORTS = [port for port in range(20000, 32500) if port // _BLOCK % _SHARES == _SHARE]
 """Below the ports that the kernel uses for outgoing connections. Each worker of pytest has its own share, so that it
-never takes the port of another worker's node while that node restarts."""
+never takes the port of another worker's node while that node restarts. A second run of pytest at the same time sets
+`FIRST_PORT_SHARE` to the number of workers in the first."""
 TAKEN_PORTS_MAX = 200
 _GIVEN_PORTS: deque[int] = deque(maxlen=500)
 """A node that was just started may not listen on its ports yet."""
