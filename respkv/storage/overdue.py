@@ -4,8 +4,8 @@ Clients do not see such *overdue* keys, so DBSIZE leaves them out. They may wait
 tables meanwhile. A hash is also overdue once all its fields have expired.
 
 Rule 1: `Expiry` adds the keys that are in memory. A key is no longer counted once its record changes.
-Rule 2: Of the keys that are only in the tables, exactly those that expired before `before_ms` are counted. So `Expiry`
-raises `before_ms` only after it has loaded the keys that expired before the new time.
+Rule 2: Of the keys that are only in the tables, all that expired before `before_ms` are counted. So `Expiry` raises
+`before_ms` only after it has loaded the keys that expired before the new time.
 Rule 3: A counted key that leaves memory before that is remembered by its hash. Otherwise it would have to be loaded
 again, and `before_ms` might never pass it. Beyond `EARLY_KEYS_MAX` such a key is not counted, so DBSIZE includes it.
 """
