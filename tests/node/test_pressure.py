@@ -10,7 +10,7 @@ import pytest
 
 from respkv.config import memory
 from respkv.node import turns
-from respkv.node.upkeep.persistence import LOADS_KEYS_MAX, LOADS_PATIENCE_S, STALL_S
+from respkv.node.upkeep.persistence import FULL_FREEZE_INTERVAL_S, LOADS_KEYS_MAX, LOADS_PATIENCE_S, STALL_S
 from respkv.storage import hints, load_queue
 from respkv.transport import frames
 from respkv.versions import records
@@ -132,6 +132,20 @@ def test_writers_wait_while_many_keys_are_loaded_but_not_for_ever() -> None:
     assert [writer.receive() for _ in range(14)] == [b"OK"] * 14
 
 
+@pytest.mark.slow
+def test_pipelines_of_long_reads_do_not_outrun_the_unloading() -> None:
+    world = World(1, ring_size=1024, maxmemory="1mb")
+    process, readers = world.processes[0], [world.connect() for _ in range(4)]
+    store = process.node.store
+    store.residency.note_unloaded()
+    store.cached_rows.connect(lambda _partition, _key: records.ABSENT)
+    batches = [[b"%d:%d" % (batch, number) for number in range(250)] for batch in range(200)]
+    for index, reader in enumerate(readers):
+        reader.post(*([b"MGET", *keys] for keys in batches[index::4]))
+    assert not world.run_until(lambda: store.used_bytes > 2 << 20, within_s=2), store.used_bytes
+    assert [reader.receive() for reader in readers * 50] == [[None] * 250] * 200
+
+
 def test_a_large_collection_does_not_grow_beyond_the_memory() -> None:
     world = World(1, maxmemory="1mb", memtable_size="1mb")
     client = world.connect()
@@ -239,6 +253,19 @@ def test_full_disk_is_sent_deletions_at_once() -> None:
             process.arrivals.append(turns.Pressure(0))
             world.run(0.1)
             assert len(held) == 1
+
+
+def test_a_full_disk_gets_rid_of_the_log_of_writes_that_were_in_flight() -> None:
+    """The first freeze has to log them again."""
+    world = World(3)
+    process = world.processes[0]
+    world.slow_s[0, 2] = 0.02
+    assert world.connect()("SET", "k", VALUE) == b"OK"
+    before = process.freezes_total
+    for count in (1, 2, 2):
+        process.arrivals.append(turns.Pressure(0))
+        world.run(FULL_FREEZE_INTERVAL_S + 0.1)
+        assert process.freezes_total - before == count
 
 
 def test_commands_that_ran_before_the_disk_was_full_are_logged() -> None:

@@ -52,6 +52,9 @@ DELETE_INTERVAL_S: Final = 10.0
 """A freeze also begins within this time after a large collection was deleted, so that its disk space is freed."""
 FULL_FREEZE_INTERVAL_S: Final = 5.0
 """While the disk is full, changes wait at most this long for a freeze."""
+FULL_LOG_BYTES: Final = 64 << 10
+"""A full disk also gets a freeze without changes, to delete a log above this size. It has hints, or the writes that
+were in flight at the last freeze."""
 RECLAIM_S: Final = 30.0
 """Space is reclaimed for this long after the disk was last full. The first deletions already end that state, and the
 space of the others would stay in use until their tombstones are purged."""
@@ -103,6 +106,8 @@ class Persistence:
         self._checkpoints = Checkpoints(coordinator.turn.now)
         self._log_bytes = 0
         """Bytes that were logged since the last freeze."""
+        self._segment_bytes = 0
+        """The same, but including what each freeze causes to be logged again."""
         self._log_bytes_max = FREEZE_NOW
         """How long the free disk space allows the log to be."""
         self.appends_count = 0
@@ -134,6 +139,10 @@ class Persistence:
     def has_long_log(self) -> bool:
         """Return whether a freeze would make the next start much quicker."""
         return self._log_bytes > min(memtable_bytes(self._settings) // 2, SHORT_LOG_BYTES)
+
+    def can_free_disk(self) -> bool:
+        """Return whether a freeze may free disk space."""
+        return self._segment_bytes > FULL_LOG_BYTES or self._store.dirty.count() > 0
 
     def hurry(self) -> bool:
         """Let the present freeze go on without rests. Returns whether there is one, or one is about to begin."""
@@ -182,7 +191,9 @@ class Persistence:
             turn.log = self._recorder.with_notes(turn.log)
         if turn.log:
             out.log, turn.log = turn.log, []
-            self._log_bytes += _size(out.log)
+            size = _size(out.log)
+            self._log_bytes += size
+            self._segment_bytes += size
             self._is_unsynced = True
             self.appends_count += 1
         self._sync(out)
@@ -220,7 +231,7 @@ class Persistence:
             or (self._settings.maxmemory > 0 and (self._is_full_of_sections() or self._is_full_of_changes()))
             or (self._turn.now >= self._delete_at and self._has_rows_to_delete())
         ):
-            self._log_bytes = 0
+            self._log_bytes = self._segment_bytes = 0
             out.freeze = store.freeze(self._hints.changes())
             self._must_log = True
             self._recorder.note_clocks()
@@ -310,14 +321,15 @@ class Pressure:
         *,
         coordinator: Coordinator,
         replica: Replica,
-        limit: RecordsLimit,
+        persistence: Persistence,
         settings: Settings,
         freeze_soon: Callable[[], None],
     ) -> None:
         self._turn = coordinator.turn
         self._settings = settings
         self._store = coordinator.store
-        self._limit = limit
+        self._persistence = persistence
+        self._limit = persistence.limit
         self._load_queue = coordinator.load_queue
         self._loads_least = 0
         """The fewest keys that the load queue has had since it became long. 0 while it is short."""
@@ -367,7 +379,7 @@ class Pressure:
         was_full, self._is_full = self._is_full, bool(limit) and free_bytes < limit
         if was_full:
             self._reclaims_until = self._turn.now + RECLAIM_S
-        is_due = self.is_reclaiming() and self._turn.now >= self._freeze_at and self._store.dirty.count() > 0
+        is_due = self.is_reclaiming() and self._turn.now >= self._freeze_at and self._persistence.can_free_disk()
         # A freeze deletes the log, and brings deletions to the tables, which makes room there. Deletions are too short
         # to fill the log, and expiries are not logged at all.
         if is_due or (self._is_full and not was_full):
