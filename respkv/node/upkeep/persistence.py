@@ -53,8 +53,8 @@ DELETE_INTERVAL_S: Final = 10.0
 FULL_FREEZE_INTERVAL_S: Final = 5.0
 """While the disk is full, changes wait at most this long for a freeze."""
 FULL_LOG_BYTES: Final = 64 << 10
-"""A full disk also gets a freeze without changes, to delete a log above this size. It has hints, or the writes that
-were in flight at the last freeze."""
+"""While the disk is full, a log above this size is frozen and deleted even if no key has changed. Such a log holds
+only hints, or writes that were logged again because they were unconfirmed at the last freeze."""
 RECLAIM_S: Final = 30.0
 """Space is reclaimed for this long after the disk was last full. The first deletions already end that state, and the
 space of the others would stay in use until their tombstones are purged."""

@@ -144,7 +144,7 @@ class Unloading:
         return max(room_bytes, cached_bytes - section_cache.UNLOADED_BYTES_MAX, 0) + bytes_max // TURN_SHARE + 1
 
     def _unload_unused(self, bytes_max: int) -> int:
-        """Readers get no backpressure, so a turn may always unload as many records as they have loaded."""
+        """A turn may always unload as many records as it has loaded. Otherwise long reads would outrun it."""
         store, keep, total, rounds = self._store, self._needed_keys(), 0, 0
         while total < store.loaded_count or (rounds < ROUNDS_PER_TURN_MAX and total < UNLOADED_PER_TURN_MAX):
             count = store_unloading.unload(store, bytes_max - bytes_max // STEP_SHARE, keep=keep)
