@@ -8,6 +8,8 @@ after its return.
 Rule 2: only one attempt sends its proof, because the listener replaces the link of a node with each newer one.
 Rule 3: a link is renewed with new credentials without losing or reordering a frame, so the node does not notice it. The
 proof on the new connection waits until the listener has read the old one to its end, and has closed it.
+Rule 4: a function that keeps errors lets go of them before it ends. An error refers to the variables of the functions
+that it has left, and the collector would never free that cycle (see `collector`).
 """
 
 from __future__ import annotations
@@ -247,14 +249,15 @@ class _Target:
                 except OSError as error:
                     ended.append(error)
                     nursery.cancel_scope.cancel()
-            outcome = ended.pop(0)
+            if isinstance(ended[0], Exception):
+                raise ended[0]
+            greeted = ended[0]
+            del ended[0]
+            return greeted
         finally:
-            for other in ended:
-                if isinstance(other, _Greeted):
-                    other.connection.close()
-        if isinstance(outcome, Exception):
-            raise outcome
-        return outcome
+            for unused in [each for each in ended if isinstance(each, _Greeted)]:
+                unused.connection.close()
+            ended.clear()
 
     async def _connect_and_greet(self, hosts: list[str]) -> _Greeted:
         """Use TLS unless it is off. Only with `tls-cluster optional` a connection without it follows a failure."""
@@ -279,12 +282,15 @@ class _Target:
         if gateway := self._peers.sockets.settings.cluster_gateway:
             with contextlib.suppress(ConnectionRefusedError):
                 return await self._connect_to(gateway)
-        for host in hosts:
-            try:
-                return await self._connect_to(host)
-            except OSError as error:
-                errors.append(error)
-        raise next((error for error in errors if not isinstance(error, ConnectionRefusedError)), errors[0])
+        try:
+            for host in hosts:
+                try:
+                    return await self._connect_to(host)
+                except OSError as error:
+                    errors.append(error)
+            raise next((error for error in errors if not isinstance(error, ConnectionRefusedError)), errors[0])
+        finally:
+            errors.clear()
 
     async def _connect_to(self, host: str) -> socket.socket:
         source, announced = self._origin

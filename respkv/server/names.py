@@ -50,7 +50,8 @@ class Host:
         try:
             self._found = await trio.to_thread.run_sync(resolve, self._name, limiter=own_thread, abandon_on_cancel=True)
         except OSError as error:
-            self._error = error
+            # Its traceback is part of a reference cycle, which the collector might freeze.
+            self._error = error.with_traceback(None)
             # While the resolver is away, the last addresses are still the best guess.
             if error.errno != socket.EAI_AGAIN:
                 self._found = []

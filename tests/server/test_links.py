@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import queue
 import socket
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
-from types import SimpleNamespace
+from types import FrameType, SimpleNamespace
 from typing import Any
 
 import pytest
@@ -248,6 +249,45 @@ async def test_the_addresses_of_a_name_outlive_the_resolver_but_not_the_name(
         assert [await host.addresses() for _ in range(3)] == [["127.0.0.1"], ["127.0.0.1"], ["127.0.0.2"]]
         with pytest.raises(OSError, match="no such name"):
             await host.addresses()
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("earlier_objects")
+@pytest.mark.parametrize("failure", ["refused", "closed", "silent", "unknown name"])
+async def test_a_failed_attempt_leaves_no_reference_cycle(failure: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The collector freezes the objects of an attempt that is under way, so their cycles would stay for ever."""
+
+    def resolve(_name: str) -> list[str]:
+        if failure == "unknown name":
+            raise OSError(socket.EAI_NONAME, "no such name")
+        return ["127.0.0.2", "127.0.0.1"]
+
+    async def handle(stream: trio.SocketStream) -> None:
+        if failure == "silent":
+            await trio.sleep_forever()
+        await stream.aclose()
+
+    failures: list[str] = []
+    monkeypatch.setattr(names, "resolve", resolve)
+    monkeypatch.setattr(server_links, "reason_of", lambda error: failures.append(str(error)))
+    monkeypatch.setattr(server_links, "HANDSHAKE_S", 0.05)
+    monkeypatch.setattr(server_links, "ATTEMPT_INTERVAL_S", 0.04)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        async with dialling() as links, trio.open_nursery() as nursery:
+            port = closed.getsockname()[1] if failure == "refused" else await listen(nursery, handle)
+            links.addresses = other_at(port, "node2")
+            gc.collect()
+            gc.set_debug(gc.DEBUG_SAVEALL)
+            try:
+                await wait_until(lambda: len(failures) >= 3)
+                gc.collect()
+                frames = [each.f_code for each in gc.garbage if isinstance(each, FrameType)]
+            finally:
+                gc.set_debug(0)
+                gc.garbage.clear()
+            nursery.cancel_scope.cancel()
+    assert {each.co_qualname for each in frames if "/respkv/server/" in each.co_filename} == set()
 
 
 async def test_the_gateway_is_dialled_first_and_the_node_itself_if_it_refuses() -> None:
