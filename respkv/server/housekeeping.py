@@ -20,6 +20,9 @@ INTERVAL_S = 0.5
 SET_ASIDE_INTERVAL_S = 2.0
 TRIM_RATIO = 0.9
 """The heap is trimmed while the process takes more than this part of what it should stay below."""
+SMALL_BOUND_BYTES = 256 << 20
+"""With a bound up to this size, the heap is trimmed regularly. That is quick, and the last tenth of such a bound has no
+room for the buffers of one freeze."""
 TRIM_INTERVAL_S = 2.0
 TRIM_REST = 200
 """Other threads cannot allocate during a trim. So the next one waits this many times as long as the last took ..."""
@@ -86,11 +89,8 @@ async def trim_heap(reactor: Reactor) -> None:
         # After `maxmemory` was lowered, the first trim comes before anything is free.
         if began < rest_until and context.store.used_bytes + TRIM_FREED_BYTES > used_bytes:
             continue
-        if (
-            0
-            < TRIM_RATIO * resident_bytes_max_of(context.settings, context.facts.rows_estimate)
-            < context.facts.rss_bytes
-        ):
+        bound = resident_bytes_max_of(context.settings, context.facts.rows_estimate)
+        if bound and (bound <= SMALL_BOUND_BYTES or context.facts.rss_bytes > TRIM_RATIO * bound):
             used_bytes = context.store.used_bytes
             await trio.to_thread.run_sync(malloc_trim, ctypes.c_size_t(0))
             rest_until = began + TRIM_REST * (trio.current_time() - began)

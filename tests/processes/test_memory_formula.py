@@ -14,6 +14,7 @@ from respkv.config.memory import hints_memory_bytes_max, hold_margin_bytes, resi
 from respkv.node.upkeep.persistence import LOADS_BYTES_MAX
 from tools.cluster.harness import NodeProcess, running_cluster, wait_until
 from tools.cluster.wire import Word, errors_in
+from tools.soaking.usage import process_use
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -62,6 +63,19 @@ def test_a_bulk_load_misses_expiry_and_a_flush(tmp_path: Path) -> None:
         run(node, mset, range(20_000), each=250)
         wait_until("the keys are counted", lambda: node.ask("DBSIZE") == 20_000)
         check_memory(node, rows_count=170_000)
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only the heap of glibc is trimmed")
+def test_a_small_node_gives_back_what_a_burst_has_left_in_its_heap(tmp_path: Path) -> None:
+    with running_cluster(tmp_path, count=1, directives=DIRECTIVES) as cluster, cluster[0].connect() as wire:
+        pid = cluster[0].pid
+        before = process_use(pid).allocated_bytes
+        wire.ask_all([("MULTI",), *[("ECHO", b"x" * 4000)] * 6000])
+        # This value lies behind the queued commands, so the heap cannot shrink at its end.
+        assert cluster[0].ask("SET", "lasting", b"x" * 100_000) == b"OK"
+        assert process_use(pid).allocated_bytes > before + (20 << 20)
+        assert wire.ask("DISCARD") == b"OK"
+        wait_until("the memory is given back", lambda: process_use(pid).allocated_bytes < before + (10 << 20))
 
 
 def test_a_node_that_is_away(tmp_path: Path) -> None:
