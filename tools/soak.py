@@ -22,6 +22,7 @@ The exit code is 1 if a check has failed. docs/internals/measuring.md lists the 
 from __future__ import annotations
 
 import argparse
+import signal
 import sys
 import tempfile
 from collections.abc import Sequence
@@ -82,6 +83,8 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
 
 def main() -> int:
     options = parse(sys.argv[1:])
+    # Stop the workers of the job queues after SIGTERM, as after Ctrl-C.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory() as name:
         folder = (options.keep or Path(name)).resolve()
         kind = applications.ApplicationsRun if options.applications else mixed.MixedRun
