@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from respkv.compilation import HOT, source_path
+from respkv.compilation import HOT, PACKAGE, source_path
 from respkv.simulation.mixed_scenario import draw_mixed
 from respkv.simulation.process import Process, Startup
 from respkv.simulation.verdict import play
@@ -66,4 +66,18 @@ def test_no_inner_function_of_a_compiled_file_uses_an_inner_function():
             inner = functions_in(outer)
             used = {node.id for each in inner for node in ast.walk(each) if isinstance(node, ast.Name)}
             found += [f"{module}: {each.name}" for each in inner if getattr(each, "name", "") in used]
+    assert found == []
+
+
+def test_no_inner_generator_calls_itself():
+    """It is in a cycle with its variables, and can last long enough to be frozen."""
+    found = [
+        f"{path.name}: {inner.name}"
+        for path in PACKAGE.rglob("*.py")
+        if "yield" in (text := path.read_text()) and "simulation" not in path.relative_to(PACKAGE).parts
+        for outer in functions_in(ast.parse(text))
+        for inner in functions_in(outer)
+        if any(isinstance(node, ast.Yield | ast.YieldFrom) for node in ast.walk(inner))
+        and any(isinstance(node, ast.Name) and node.id == getattr(inner, "name", "") for node in ast.walk(inner))
+    ]
     assert found == []
