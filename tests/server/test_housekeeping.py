@@ -2,6 +2,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
+import pytest
 import trio
 import trio.testing
 
@@ -17,9 +18,10 @@ def test_the_memory_of_the_process_is_part_of_the_machines() -> None:
     assert 0 < facts.rss_peak_bytes < facts.total_system_memory
 
 
-def test_the_rest_after_a_trim_ends_when_much_data_has_left_memory(monkeypatch) -> None:
+def times_of_trims(monkeypatch, *, bound_mb, rss_mb):
+    """Play 100 seconds. A trim takes one, and most of the data leaves memory after 50."""
     store = SimpleNamespace(used_bytes=500 << 20)
-    context = SimpleNamespace(settings=None, facts=ProcessFacts(rss_bytes=600 << 20), store=store)
+    context = SimpleNamespace(settings=None, facts=ProcessFacts(rss_bytes=rss_mb << 20), store=store)
     trimmed_at = []
 
     async def slow_trim(*_) -> None:
@@ -37,7 +39,18 @@ def test_the_rest_after_a_trim_ends_when_much_data_has_left_memory(monkeypatch) 
             nursery.cancel_scope.cancel()
 
     monkeypatch.setattr(housekeeping.ctypes, "CDLL", lambda _: SimpleNamespace(malloc_trim=object()))
-    monkeypatch.setattr(housekeeping, "resident_bytes_max_of", lambda *_: 200 << 20)
+    monkeypatch.setattr(housekeeping, "resident_bytes_max_of", lambda *_: bound_mb << 20)
     monkeypatch.setattr(trio.to_thread, "run_sync", slow_trim)
     trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))
-    assert trimmed_at == [2, 51]
+    return trimmed_at
+
+
+def test_the_rest_after_a_trim_ends_when_much_data_has_left_memory(monkeypatch) -> None:
+    assert times_of_trims(monkeypatch, bound_mb=400, rss_mb=600) == [2, 51]
+
+
+@pytest.mark.parametrize(
+    ("bound_mb", "rss_mb", "is_trimmed"), [(1000, 901, True), (1000, 899, False), (200, 100, True), (0, 100, False)]
+)
+def test_a_large_heap_is_trimmed_only_near_its_bound(monkeypatch, bound_mb, rss_mb, is_trimmed) -> None:
+    assert bool(times_of_trims(monkeypatch, bound_mb=bound_mb, rss_mb=rss_mb)) == is_trimmed
