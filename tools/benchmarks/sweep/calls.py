@@ -48,7 +48,7 @@ class Case:
     variant: str = ""
     """Tells the cases of one command apart."""
     like: str = ""
-    """If Valkey lacks the command, the name of the case that it runs instead."""
+    """If Valkey lacks the command or cannot repeat it, the name of the case that it runs instead."""
     uses: str = ""
     """An entry of `KEYS` that it needs but does not name."""
     may_be_empty: bool = False

@@ -22,9 +22,11 @@ ALL_KEYS = [
 
 CONNECTIONS = [
     *each("PING", "ECHO text", "HELLO 2", "SELECT 0", "RESET", "TIME", "ROLE"),
-    *each("LASTSAVE", "BGREWRITEAOF", "WAIT 0 0", "WAITAOF 0 0 0", may_be_empty=True),
+    *each("LASTSAVE", "WAIT 0 0", "WAITAOF 0 0 0", may_be_empty=True),
     Case("AUTH default any"),
     *each("READONLY; READWRITE", "ASKING", like="PING"),
+    # Valkey rewrites its log in a child process, and refuses the next call meanwhile. In respkv it does nothing.
+    Case("BGREWRITEAOF", like="PING"),
     *subcommands("CLIENT", "HELP, ID, INFO, LIST, GETNAME, SETNAME name, SETINFO LIB-NAME name, REPLY ON, UNPAUSE"),
     *subcommands("CLIENT", "NO-EVICT OFF, NO-TOUCH OFF, GETREDIR, TRACKINGINFO, UNBLOCK 999999999, KILL ID 999999999"),
     Subcommand("CLIENT TRACKING ON OPTIN; CLIENT CACHING YES; CLIENT TRACKING OFF"),
