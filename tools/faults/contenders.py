@@ -14,16 +14,7 @@ from tools.cluster.etcd import Etcd
 from tools.cluster.harness import wait_until
 from tools.cluster.wire import errors_in
 from tools.faults.probes import NUMBER, Target, numbered, read_revision, resp
-from tools.faults.systems import (
-    ASK_FOR_MASTER,
-    DATABASE,
-    Machine,
-    RedisClusterSystem,
-    Respkv,
-    System,
-    WithSentinel,
-    look_up,
-)
+from tools.faults.systems import DATABASE, Machine, RedisClusterSystem, Respkv, System, WithSentinel
 
 QUICK_MS = 1000
 """When Redis takes a node for down. It equals the election timeout of etcd."""
@@ -93,8 +84,9 @@ class TwoRegions(TwoDatabases):
             node.arguments += ["--region", node.region]
 
     def put_leader_first(self, key: str) -> None:
-        _, port = look_up(self.cluster[0], *ASK_FOR_MASTER[:2], f"db{DATABASE}")
-        leader = next(node for node in self.cluster.nodes if node.port == int(port))
+        """The ring decides, because a node that has just started can name another leader for a moment."""
+        port = self.replica_ports(key)[0]
+        leader = next(node for node in self.cluster.nodes if node.port == port)
         self.machines.sort(key=lambda machine: (machine[0] is not leader, machine[0].region != leader.region))
 
     def _first_leads(self, key: str) -> bool:
