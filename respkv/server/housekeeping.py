@@ -77,7 +77,10 @@ async def measure_set_aside(reactor: Reactor) -> None:
 
 
 async def trim_heap(reactor: Reactor) -> None:
-    """Give free pages back to the system when memory is short. By itself, glibc does so only at the end of the heap."""
+    """Give free pages back to the system: regularly if the memory bound is small, and otherwise when it is near.
+
+    By itself, glibc does so only at the end of the heap.
+    """
     malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if malloc_trim is None:
         return
