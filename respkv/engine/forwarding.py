@@ -534,9 +534,14 @@ class _DeputyJob(Job):
 
 
 def _are_stale(jobs: list[Job]) -> bool:
-    """Return whether a leader should drop an RPC that has arrived late. The waits of other clients are sent again."""
-    stale_count = len([job for job in jobs if job.is_stale(is_delayed=True)])
-    return stale_count == len(jobs) or (stale_count > 0 and jobs[0].words[0] == WAIT)
+    """Return whether a leader should drop an RPC that has arrived late. It can only drop all of the commands.
+
+    A blocked or linearizable command can outlast any timeout of its client, so a single stale one is enough. Others of
+    these kinds are then sent again. An eventually consistent write would fail instead, so one that is stale does not
+    end the others. It has a deadline of its own, which is below the timeout that the manual advises.
+    """
+    stale = [job for job in jobs if job.is_stale(is_delayed=True)]
+    return len(stale) == len(jobs) or any(job.words[0] == WAIT or job.numbered is not None for job in stale)
 
 
 def _tickets_of(jobs: list[Job]) -> Tickets:

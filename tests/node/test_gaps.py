@@ -12,7 +12,7 @@ from respkv.simulation.overload import Overload
 from respkv.simulation.verdict import play
 from respkv.simulation.waking_scenario import waking_scenario
 from respkv.storage import store_loading
-from tests.simulation.ballot_scene import BallotScene
+from tests.simulation.ballot_scene import DATABASE, BallotScene
 from tests.simulation.scene import Scene, both_ways
 
 DELAY_S = 0.01
@@ -185,6 +185,36 @@ def test_a_healthy_node_retries_unless_its_client_gave_up(waited_s, value):
     hang_up(client)
     scene.run(2.0)
     assert scene.call(healthy, "GET k") == value
+
+
+def give_up_in_late_rpc(database):
+    """Delay an RPC of two clients, of which one writes elsewhere. Returns the other's reply, and the final value."""
+    scene = BallotScene(directives={"request-timeout": "3000"}, look_s=0.02)  # The delay causes no failover.
+    leader, lossy, healthy = scene.replicas
+    key = next(f"k{n}" for n in range(100) if scene.world.primaries(b"k%d" % n)[0].index == leader)
+    impatient, patient = [scene.send(lossy, f"SELECT {database}") for _ in range(2)]
+    scene.run(0.1)
+    scene.cut((lossy, leader))
+    scene.process(lossy).stop(0.02)  # So both commands arrive in one turn.
+    impatient.send([[b"HSET", key.encode(), b"f", b"old"]])
+    patient.send([[b"HINCRBY", key.encode(), b"n", b"1"]])
+    scene.run(0.2)
+    hang_up(impatient)
+    assert scene.ask(healthy, f"SELECT {database}", f"HSET {key} f new") == [b"OK", 1]
+    scene.run(0.25)
+    scene.mend((lossy, leader))
+    scene.run(1.0)
+    return patient.replies[1], scene.ask(healthy, f"HGET {key} f")[0]
+
+
+@pytest.mark.slow
+def test_a_stale_command_does_not_run_with_awaited_ones_of_its_rpc():
+    assert give_up_in_late_rpc(DATABASE) == (1, b"new")
+
+
+@pytest.mark.slow
+def test_a_short_timeout_does_not_fail_the_eventually_consistent_write_of_another_client():
+    assert give_up_in_late_rpc(0)[0] == 1
 
 
 @pytest.mark.slow

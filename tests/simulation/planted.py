@@ -231,6 +231,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "stale command is retried": partial(
         test_gaps.test_a_command_that_was_about_to_be_forwarded_does_not_run_after_a_long_gap, "LPOP k", False
     ),
+    "stale command runs with others": test_gaps.test_a_stale_command_does_not_run_with_awaited_ones_of_its_rpc,
     "stale flush goes on": partial(test_gaps.test_a_command_of_several_steps_ends_at_a_gap, ["FLUSHALL"]),
     "stale transaction goes on": partial(
         test_gaps.test_a_command_of_several_steps_ends_at_a_gap, test_gaps.TRANSACTION

@@ -73,6 +73,12 @@ def stale_wait_is_confirmed() -> list[Patch]:
     return [(forwarding, "_are_stale", lambda jobs: False)]
 
 
+@bug("stale command runs with others")
+def stale_command_runs_with_others() -> list[Patch]:
+    """A late RPC is confirmed as long as one of its clients waits."""
+    return [(forwarding, "_are_stale", lambda jobs: all(job.is_stale(is_delayed=True) for job in jobs))]
+
+
 @bug("stale transaction goes on")
 def stale_transaction_goes_on() -> list[Patch]:
     run = Transaction.run
