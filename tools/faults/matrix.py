@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import gc
 import json
 import math
 import multiprocessing
@@ -253,6 +254,8 @@ class Matrix:
         assert contender
         _isolate()
         dying_with(parent)()
+        # A full garbage collection would stall the probes for about 60 ms, which would count as the server's pause.
+        gc.disable()
         # Each probe that waits has a connection, which can be more than the usual limit of 1,024 files.
         resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
         if keep:
