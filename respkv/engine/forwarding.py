@@ -534,14 +534,15 @@ class _DeputyJob(Job):
 
 
 def _are_stale(jobs: list[Job]) -> bool:
-    """Return whether a leader should drop an RPC that has arrived late. It can only drop all of the commands.
+    """Return whether a leader should drop an RPC that has arrived late. It can only drop the whole RPC.
 
-    A blocked or linearizable command can outlast any timeout of its client, so a single stale one is enough. Others of
-    these kinds are then sent again. An eventually consistent write would fail instead, so one that is stale does not
-    end the others. It has a deadline of its own, which is below the timeout that the manual advises.
+    A blocked command or a linearizable write can outlast any timeout of its client, so a single stale one is enough.
+    This node then retries the other commands, except eventually consistent writes, which fail without an effect.
     """
     stale = [job for job in jobs if job.is_stale(is_delayed=True)]
-    return len(stale) == len(jobs) or any(job.words[0] == WAIT or job.numbered is not None for job in stale)
+    if len(stale) == len(jobs):
+        return True
+    return any(job.words[0] == WAIT or (job.is_write and job.numbered is not None) for job in stale)
 
 
 def _tickets_of(jobs: list[Job]) -> Tickets:

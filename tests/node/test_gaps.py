@@ -187,16 +187,19 @@ def test_a_healthy_node_retries_unless_its_client_gave_up(waited_s, value):
     assert scene.call(healthy, "GET k") == value
 
 
-def give_up_in_late_rpc(database):
-    """Delay an RPC of two clients, of which one writes elsewhere. Returns the other's reply, and the final value."""
+def give_up_in_late_rpc(line, *, database, other_database):
+    """Delay an RPC of two clients. One gives up on a line and writes elsewhere.
+
+    Returns the reply of the other one, and the final value.
+    """
     scene = BallotScene(directives={"request-timeout": "3000"}, look_s=0.02)  # The delay causes no failover.
     leader, lossy, healthy = scene.replicas
     key = next(f"k{n}" for n in range(100) if scene.world.primaries(b"k%d" % n)[0].index == leader)
-    impatient, patient = [scene.send(lossy, f"SELECT {database}") for _ in range(2)]
+    impatient, patient = [scene.send(lossy, f"SELECT {each}") for each in (database, other_database)]
     scene.run(0.1)
     scene.cut((lossy, leader))
     scene.process(lossy).stop(0.02)  # So both commands arrive in one turn.
-    impatient.send([[b"HSET", key.encode(), b"f", b"old"]])
+    impatient.send([line.format(key).encode().split()])
     patient.send([[b"HINCRBY", key.encode(), b"n", b"1"]])
     scene.run(0.2)
     hang_up(impatient)
@@ -209,12 +212,13 @@ def give_up_in_late_rpc(database):
 
 @pytest.mark.slow
 def test_a_stale_command_does_not_run_with_awaited_ones_of_its_rpc():
-    assert give_up_in_late_rpc(DATABASE) == (1, b"new")
+    assert give_up_in_late_rpc("HSET {} f old", database=DATABASE, other_database=DATABASE) == (1, b"new")
 
 
 @pytest.mark.slow
-def test_a_short_timeout_does_not_fail_the_eventually_consistent_write_of_another_client():
-    assert give_up_in_late_rpc(0)[0] == 1
+@pytest.mark.parametrize(("line", "database"), [("HSET {} f old", 0), ("HGET {} f", DATABASE)])
+def test_other_stale_commands_do_not_fail_an_eventually_consistent_write_of_their_rpc(line, database):
+    assert give_up_in_late_rpc(line, database=database, other_database=0)[0] == 1
 
 
 @pytest.mark.slow
