@@ -243,6 +243,7 @@ class MixedRun:
             self._wait_expired(database)
         print("# waiting for the last tombstones to be reaped", flush=True)
         rounds.wait("all tombstones are reaped", lambda: not any(map(count_tombstones, rounds.serving)))
+        print("# waiting for the archive", flush=True)
         rounds.wait(
             "each node ships to the archive",
             lambda: all(node.info("respkv")["respkv_archive"] == "ok" for node in rounds.serving),
