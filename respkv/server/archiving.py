@@ -133,11 +133,15 @@ class ArchiveProcess:
         with tempfile.TemporaryFile() as errors:
             child, channel = await trio.to_thread.run_sync(self._start_child, cluster, errors)
             has_ended, problem = True, ""
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._read_reports, channel, nursery.cancel_scope)
-                problem = await self._wait_for_reason(cluster)
-                has_ended = False
-                nursery.cancel_scope.cancel()
+            try:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._read_reports, channel, nursery.cancel_scope)
+                    problem = await self._wait_for_reason(cluster)
+                    has_ended = False
+                    nursery.cancel_scope.cancel()
+            except* OSError as failures:
+                # The child must not live on, because the next one would wait for its lock for ever.
+                has_ended, problem = False, f"cannot watch its process: {failures.exceptions[0]}"
             child.kill()
             await trio.to_thread.run_sync(child.wait)
             channel.close()

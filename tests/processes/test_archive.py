@@ -200,6 +200,18 @@ def test_the_archive_outlives_kills_and_a_folder_that_is_away_and_never_fills_th
         wait_until("a node without an archive keeps nothing for it", lambda: not list(node.folder.glob("holds/*")))
 
 
+def test_a_held_file_that_cannot_be_measured_stops_neither_the_archive_nor_the_node(tmp_path):
+    with running_cluster(tmp_path, count=1, directives=["--archive-url", str(tmp_path / "archive")]) as cluster:
+        node = cluster[0]
+        wait_archived(cluster)
+        uploader = uploader_of(node)
+        (loop := node.folder / "holds/archive/tables/1.sst").parent.mkdir()
+        loop.symlink_to(loop)
+        wait_archived(cluster, now_ms() + 1000)
+        assert uploader_of(node) == uploader
+        assert "the archive is not written" not in node.log()
+
+
 def test_latest_of_a_busy_cluster_waits_for_the_writes_that_only_some_nodes_have_shipped(tmp_path):
     url, done, written = tmp_path / "archive", Event(), []
 

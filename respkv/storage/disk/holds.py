@@ -19,6 +19,7 @@ import shutil
 from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
+from itertools import product
 from pathlib import Path
 from typing import Final
 
@@ -76,10 +77,17 @@ def keep_in_holds(directory: Path, segments: list[Path]) -> None:
 
 
 def held_bytes(holds: Iterable[Path]) -> int:
-    """Return the size of the files that only these holds keep."""
+    """Return the size of the files that only these holds keep.
+
+    What cannot be read is left out, because another process may be deleting the files and folders of a hold.
+    """
+    paths: list[Path] = []
+    for hold, pattern in product(holds, _LINKS):
+        with suppress(OSError):
+            paths += hold.glob(pattern)
     links: Counter[tuple[int, int, int]] = Counter()
-    for path in (path for hold in holds for pattern in _LINKS for path in hold.glob(pattern)):
-        with suppress(FileNotFoundError):
+    for path in paths:
+        with suppress(OSError):
             status = path.stat()
             links[status.st_ino, status.st_nlink, status.st_size] += 1
     return sum(size for (_, links_count, size), count in links.items() if count >= links_count)

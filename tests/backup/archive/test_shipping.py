@@ -51,6 +51,21 @@ def test_segments_are_kept_until_they_are_shipped_in_pieces_of_limited_size(disk
     assert keys_at(tmp_path, None) == list(range(20, 40))
 
 
+def test_a_hold_is_measured_while_the_uploader_deletes_its_log(tmp_path, monkeypatch):
+    (log := tmp_path / "log").mkdir()
+    (tmp_path / "tables").mkdir()
+    (tmp_path / "tables" / "1.sst").write_bytes(bytes(7))
+    scandir = os.scandir
+
+    def delete_and_list(folder):
+        if Path(folder) == log:
+            log.rmdir()
+        return scandir(folder)
+
+    monkeypatch.setattr(os, "scandir", delete_and_list)
+    assert held_bytes([tmp_path]) == 7
+
+
 def test_a_piece_that_was_stored_just_before_a_kill_is_stored_again_with_another_end(disk, tmp_path):
     (progress,) = disk.directory.glob("holds/*/progress")
     saved = progress.read_bytes()
