@@ -33,6 +33,8 @@ Rule 12: In a linearizable database, nothing is taken for a node that was not he
 `linearizable.waiting_nodes`). If a batch reaches such a wait unexpectedly, the wait runs with the next batch.
 Rule 13: Held commands do not resume while their queue has a batch that has yet to run. It may contain the rest of
 their pipeline, which has to be held behind them. If a linearizable batch goes to another leader, they go first.
+Rule 14: A take whose offer has ended gets nil while a move or a script has reserved its key, because it could remove an
+element that is being moved. It is not held: after a timeout, its node would deliver the element that was offered.
 """
 
 from __future__ import annotations
@@ -60,8 +62,10 @@ from respkv.leader.internal_names import (
     ISOLATE,
     MOVE,
     NOTHING,
+    POP_AGAIN,
     RELEASE,
     RESERVE,
+    TAKE,
     WAIT,
     offers_others,
 )
@@ -220,6 +224,9 @@ class BlockedCommands:
             return True
         reserved, held_keys = self._reservations.reserved, self._held_keys
         if job.words[0] == RELEASE:
+            if self._is_late_take(job.words):
+                job.reply = NULL_2
+                return True
             return len(job.words) > 3 and self._offers.holds(job)
         if job.words[0] in {INSIDE, BARRIER, CLOSE} or not (reserved or held_keys):
             return False
@@ -243,6 +250,14 @@ class BlockedCommands:
         if not any(key in reserved or key in held_keys for key in keys) or self._may_join(job):
             return False
         return self._hold(job, keys)
+
+    def _is_late_take(self, words: list[bytes]) -> bool:
+        """Return whether a RELEASE is a take whose offer has ended, of a key that a move or a script has reserved."""
+        if len(words) < 4 or words[3] in {TAKE, POP_AGAIN}:
+            # These must run: the element is in its destination already (TAKE), or is delivered anyway (POP_AGAIN).
+            return False
+        owners = self._reservations.reserved.get(words[1])
+        return owners is not None and words[2] not in owners and not self._offered.issuperset(owners)
 
     def _hold(self, job: Job, keys: list[bytes] | None = None) -> bool:
         """Hold a command, or refuse it if a slow script has one of these keys, by default its own. Returns True."""

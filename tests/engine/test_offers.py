@@ -183,6 +183,60 @@ def test_no_element_is_lost_if_the_leader_dies_while_takes_wait() -> None:
     assert sorted(found + queues.world.connect(1)("LRANGE", queues.high, 0, -1)) == [b"0", b"1", b"2"]
 
 
+def contents(queues: Queues, *keys: str) -> bytes:
+    return queues.producer.ask(*[f"LRANGE {key} 0 -1" for key in keys])
+
+
+@pytest.mark.parametrize(
+    "wait", ["BRPOP {high} 0", "BLMOVE {high} {{{high}}} RIGHT LEFT 0", "BLMOVE {high} {low} RIGHT LEFT 0"]
+)
+def test_a_client_that_is_unblocked_while_its_offer_travels_takes_nothing(wait: str) -> None:
+    """Unblocking ends the reservation, so another client can move the element. A stopping node unblocks all."""
+    queues = Queues(request_timeout="4000")
+    world, high, middle, low = queues.world, *queues.keys
+    (worker,), admin = queues.workers(1, command=wait.format(high=high, low=low)), world.connect(1)
+    mover = world.connect(2)
+    world.slow_s[0, 1], world.slow_s[2, 1] = 0.1, 0.3
+    queues.producer.ask(f"LPUSH {high} job")
+    assert admin.ask(f"CLIENT UNBLOCK {worker.client_id}") == b":1\r\n"
+    assert mover("LMOVE", high, middle, "RIGHT", "LEFT") == b"job"
+    assert worker.replies(1) == b"*-1\r\n"
+    world.slow_s.clear()
+    assert contents(queues, high, f"{{{high}}}", low, middle) == b"*0\r\n" * 3 + packed("job")
+    queues.assert_at_rest()
+
+
+@pytest.mark.parametrize("wait", ["BRPOP {high} 1", "BLMOVE {high} {{{high}}} RIGHT LEFT 1"])
+@pytest.mark.parametrize("move", ["LMOVE {high} {middle} RIGHT LEFT", "RENAME {high} {middle}"])
+def test_a_take_whose_offer_has_ended_gets_no_element_that_is_being_moved(wait: str, move: str) -> None:
+    queues = Queues(request_timeout="4000")
+    world, high, middle, _ = queues.world, *queues.keys
+    (worker,), mover = queues.workers(1, command=wait.format(high=high)), world.connect(2)
+    world.slow_s[1, 0], world.slow_s[2, 1] = 0.1, 0.3
+    queues.producer.ask(f"LPUSH {high} job")
+    world.nodes[0].executor.waits.end_reservations_of(world.nodes[1].me)
+    assert not mover.ask(move.format(high=high, middle=middle)).startswith(b"-")
+    assert worker.replies(1) == b"*-1\r\n"
+    world.slow_s.clear()
+    assert contents(queues, high, f"{{{high}}}", middle) == b"*0\r\n" * 2 + packed("job")
+    queues.assert_at_rest()
+
+
+@pytest.mark.parametrize("wait", ["BRPOP {high} 0", "BLMOVE {high} {{{high}}} RIGHT LEFT 0"])
+def test_a_take_whose_offer_has_ended_does_not_time_out_behind_a_reservation(wait: str) -> None:
+    """After a timeout, its node would deliver the offered element, which another client has popped."""
+    queues = Queues()
+    world, high, leader = queues.world, queues.high, queues.world.nodes[0].executor
+    (worker,) = queues.workers(1, command=wait.format(high=high))
+    world.slow_s[1, 0] = 0.1
+    queues.producer.ask(f"LPUSH {high} job")
+    leader.waits.end_reservations_of(world.nodes[1].me)
+    assert queues.producer.ask(f"RPOP {high}", f"LPUSH {high} other") == b"$3\r\njob\r\n:1\r\n"
+    leader.reservations.reserve(high.encode(), b"long script", seconds=3.0)
+    world.slow_s.clear()
+    assert worker.replies(1).endswith(b"\r\nother\r\n")
+
+
 @pytest.mark.slow
 def test_a_list_has_a_limited_number_of_offers() -> None:
     queues, count = Queues(), OFFERS_MAX + 3

@@ -501,6 +501,15 @@ SCENES: dict[str, Callable[[], None]] = {
     ),
     "element that is gone is delivered": retried.test_a_pop_whose_element_was_flushed_before_the_take_waits_again,
     "offer to a hung node stays": retried.test_an_offer_to_a_hung_node_goes_to_the_next_worker,
+    "late take ignores reservations": partial(
+        test_offers.test_a_take_whose_offer_has_ended_gets_no_element_that_is_being_moved,
+        "BRPOP {high} 1",
+        "LMOVE {high} {middle} RIGHT LEFT",
+    ),
+    "unblocked client uses its released offer": partial(
+        test_offers.test_a_client_that_is_unblocked_while_its_offer_travels_takes_nothing,
+        "BLMOVE {high} {low} RIGHT LEFT 0",
+    ),
     "unanswered move is repeated": partial(
         retried.test_moves_and_consumers_get_their_element_or_an_error, "BLMOVE q {q}done LEFT LEFT 0", "take"
     ),

@@ -232,6 +232,16 @@ def offer_to_a_hung_node_stays() -> list[Patch]:
     return [(Reservations, "shorten", lambda self, is_orphaned, until: None)]
 
 
+@bug("late take ignores reservations")
+def late_take_ignores_reservations() -> list[Patch]:
+    return [(BlockedCommands, "_is_late_take", lambda self, words: False)]
+
+
+@bug("unblocked client uses its released offer")
+def unblocked_client_uses_its_released_offer() -> list[Patch]:
+    return [(blocking.Blocked, "_is_offer_released", lambda self, wait, reply: False)]
+
+
 @bug("unanswered move is repeated")
 def unanswered_move_is_repeated() -> list[Patch]:
     return [(blocking, "is_late", lambda reply: reply.startswith(b"-TIMEOUT"))]
