@@ -221,6 +221,9 @@ def _arguments() -> argparse.Namespace:
         parser.error("--rounds and --scale must be above 0")
     if arguments.more_nodes and arguments.nodes and (len(set(arguments.nodes)) < 2 or min(arguments.nodes) < 1):
         parser.error("--more-nodes compares at least two different --nodes, each above 0")
+    comparing = (arguments.loads, arguments.backups, arguments.documents, arguments.size, arguments.moves)
+    if arguments.baseline and not arguments.regions and all(rows is None for rows in comparing):
+        parser.error("--baseline needs one of --loads, --regions, --backups, --documents, --size and --moves")
     return arguments
 
 

@@ -50,7 +50,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         "--baseline",
         type=_checkout,
         metavar="CHECKOUT",
-        help="another release, for `rates`, --loads, --backups, --documents and --size",
+        help="another release, for `rates`, --loads, --backups, --documents, --size and --moves",
     )
 
 
