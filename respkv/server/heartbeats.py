@@ -25,6 +25,8 @@ WORK_MIN_S = 0.04
 MEASURE_INTERVAL_S = 0.01
 """Reading the CPU time is a system call. So short turns share one reading, and work is overestimated by up to this."""
 TIMER_S = 0.04
+PROBE_S, PROBE_CPU_S = 0.5, 0.05
+"""`measure_share` ends after this time or this CPU time. A quota is usually granted anew every 0.1 s."""
 TICKS_CLOCK = -4
 """Linux's CPUCLOCK_PROF of the calling thread, which counts timer ticks. The exact CPU clock can include a time in
 which the whole virtual machine was paused."""
@@ -57,6 +59,17 @@ class Heartbeats:
         """Return the CPU time of the main thread since the last call, or since the turn began."""
         before_s, self._ticks_s = self._ticks_s, time.clock_gettime(TICKS_CLOCK)
         return self._ticks_s - before_s
+
+    def measure_share(self) -> float:
+        """Return which share of a core this thread gets, by using all that it can for a moment.
+
+        A CPU quota, a low priority and a crowded machine all limit that share, and no counter shows all three.
+        """
+        began, cpu_before_s = self._clock(), self._cpu_clock()
+        while True:
+            cpu_s, took_s = self._cpu_clock() - cpu_before_s, self._clock() - began
+            if cpu_s >= PROBE_CPU_S or took_s >= PROBE_S:
+                return cpu_s / took_s
 
     def beat(self, _count: int = 0, is_announced: bool = False) -> None:  # noqa: FBT001, FBT002 - as `Pulse` calls it
         """Send a heartbeat if one is due, or if a long call is about to begin."""

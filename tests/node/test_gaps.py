@@ -246,13 +246,17 @@ def test_a_client_that_gives_up_on_a_hung_disk_is_stale(waited_s, is_seen):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("cpu_s", "stays_open"), [(3.0, True), (0.1, False)])
-def test_a_long_call_without_heartbeats_is_told_from_a_pause_by_its_cpu_time(cpu_s, stays_open):
+@pytest.mark.parametrize(
+    ("cpu_s", "stays_open", "share"), [(3.0, True, 1.0), (0.1, False, 1.0), (0.1, True, 0.03), (0.01, False, 0.002)]
+)
+def test_a_long_call_without_heartbeats_is_told_from_a_pause_by_its_cpu_time(cpu_s, stays_open, share):
+    """`share` is how much of a core the node can get."""
     scene = new_scene()
     idle, process = scene.send(0, "PING"), scene.process(0)
     process.work(4.0, sends_busy=False)
     scene.run(3.99)
-    scene.node(0).gaps.note_work(scene.world.schedule.now + process.monotonic_offset, cpu_s=cpu_s)
+    now = scene.world.schedule.now + process.monotonic_offset
+    scene.node(0).gaps.note_work(now, cpu_s=cpu_s, measure_share=lambda: share)
     scene.run(1.0)
     assert idle.is_open == stays_open
 

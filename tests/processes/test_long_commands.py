@@ -1,12 +1,16 @@
-"""A node keeps its keys while one command holds it up."""
+"""A node keeps its keys and its clients while one command holds it up."""
 
 from __future__ import annotations
 
+import select
+import signal
 import time
 
 import pytest
 
+from respkv.node.clients.gaps import LONG_GAP_MIN_S
 from tools.cluster.harness import running_cluster, wait_until
+from tools.cluster.wire import packed
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -47,3 +51,35 @@ def test_a_long_command_causes_no_failover(tmp_path):
         assert cluster[0].ask("SADD", "set", *[b"%d" % number + b"x" * 10_000 for number in range(20)]) == 20
         cluster.wait_settled()
         assert not all(causes_failover(cluster) for _ in range(ATTEMPTS))
+
+
+def throttle(node, *, until):
+    """Give a node a few percent of a core, in short slices like a CPU quota."""
+    while not until():
+        node.signal(signal.SIGSTOP)
+        time.sleep(0.096)
+        node.signal(signal.SIGCONT)
+        time.sleep(0.004)
+
+
+def keeps_client_while_throttled(node) -> bool:
+    """Run ever longer single calls of Lua's matcher, which send no heartbeats, until one outlasts a long gap."""
+    length, took_s = 1000, 0.0
+    with node.connect() as busy, node.connect() as idle:
+        while took_s < LONG_GAP_MIN_S + 0.5:
+            length = int(length * 1.3)
+            began = time.monotonic()
+            busy.send(packed("EVAL", "return string.find(ARGV[1], '.*b')", 0, "a" * length))
+            throttle(node, until=lambda: select.select([busy.socket], [], [], 0)[0])
+            took_s = time.monotonic() - began
+            if not busy.received():
+                return False
+        # The node closes its clients in the next turn, so it must be throttled until then.
+        idle.send(packed("PING"))
+        throttle(node, until=lambda: select.select([idle.socket], [], [], 0)[0])
+        return idle.received() == b"+PONG\r\n"
+
+
+def test_a_long_command_closes_no_client_of_a_node_with_little_cpu_time(tmp_path):
+    with running_cluster(tmp_path, count=3) as cluster:
+        assert any(keeps_client_while_throttled(cluster[0]) for _ in range(ATTEMPTS))

@@ -195,7 +195,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "given-up command is retried": partial(test_gaps.test_a_healthy_node_retries_unless_its_client_gave_up, 0.2, None),
     "hung disk is no gap": partial(test_gaps.test_a_client_that_gives_up_on_a_hung_disk_is_stale, 3.5, False),
     "long call closes all": partial(
-        test_gaps.test_a_long_call_without_heartbeats_is_told_from_a_pause_by_its_cpu_time, 3.0, True
+        test_gaps.test_a_long_call_without_heartbeats_is_told_from_a_pause_by_its_cpu_time, 3.0, True, 1.0
     ),
     "hang-up is ignored": partial(test_gaps.test_only_stale_commands_are_dropped, "pause", 1.5, 3),
     "hung script keeps its reservation": partial(

@@ -9,7 +9,7 @@ never meant to wait, as in `printf ... | nc`, so its commands run. So do those o
 Rule 2: After a long time without a turn, or without a frame from any peer, every client that was silent too is stale.
 A proxy or a lost packet can hide a hang-up.
 Rule 3: Rule 2 needs peers that may have replaced this node. So it does not apply with fewer than three nodes, while a
-peer refuses connections, or to a long turn that sends heartbeats or uses the CPU.
+peer refuses connections, or to a long turn that sends heartbeats or uses the CPU time that it can get.
 Rule 4: A stale client is closed before the turn handles any arrival. None of its commands begins or is retried. A node
 that is only cut off first sends the replies to those that have begun, so that a missing quorum is still reported.
 Rule 5: A hung disk holds commands back without a gap. So while this node is unfit to lead, rule 1 applies at any time.
@@ -19,7 +19,7 @@ And while its disk hangs, rule 2 applies to each client that has waited for as l
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from respkv.cluster.detector import BUSY_MAX_S
@@ -42,6 +42,9 @@ SILENT_ROUNDS_MIN: Final = 5
 NODES_MIN: Final = 3
 WORK_RATIO_MIN: Final = 0.1
 """A turn that gets this share of a core is not paused."""
+STARVED_RATIO_MIN: Final = 0.005
+"""A smaller share, down to this one, is no pause either if the node gets hardly more afterwards. The smallest CPU quota
+of a container is twice as much."""
 
 
 class Gaps:
@@ -76,9 +79,17 @@ class Gaps:
         if self._paused_s(now) < self._long_pause_s:
             self._excuse(now)
 
-    def note_work(self, now: float, *, cpu_s: float) -> None:
-        """Leave out the time since the last heartbeat if it has used the CPU. A single call of a library sends none."""
-        if GAP_S <= self._paused_s(now) <= cpu_s / WORK_RATIO_MIN:
+    def note_work(self, now: float, *, cpu_s: float, measure_share: Callable[[], float] = lambda: 1.0) -> None:
+        """Leave out the time since the last heartbeat if it has used the CPU. A single call of a library sends none.
+
+        `measure_share` returns which share of a core the node gets now. It takes time, so it is the last resort.
+        """
+        silent_s = self._paused_s(now)
+        if silent_s < GAP_S:
+            return
+        ratio = cpu_s / silent_s
+        is_long = silent_s >= self._long_pause_s or now - self._heard_at >= self._long_silence_s
+        if ratio >= WORK_RATIO_MIN or (is_long and ratio >= STARVED_RATIO_MIN and ratio >= measure_share() / 2):
             self._excuse(now)
 
     def _excuse(self, now: float) -> None:
