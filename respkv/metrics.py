@@ -234,7 +234,7 @@ class NodeStatistics:
     timeout_closes_total: int = 0
     """Connections that `close-on-timeout` has closed."""
     stale_closes_total: int = 0
-    """Connections that were closed because this node had been paused or cut off."""
+    """Connections that were closed because their commands were stale, after a pause or a fault."""
     output_limit_closes_total: int = 0
     late_calls_total: int = 0
     """Commands from other nodes that were refused because they arrived after their timeout."""

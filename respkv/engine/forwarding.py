@@ -55,6 +55,8 @@ PASSED_ON_TIMEOUTS: Final = 2
 """How long to wait for the answer to a command that was passed on."""
 ANSWER_TIMEOUTS: Final = 3
 """How long a command takes at most that had to wait for a leader."""
+UNDELAYED_S: Final = 0.1
+"""An RPC was not delayed if its leader's question about it arrives within this time, plus a far round trip."""
 NOT_KNOWN: Final = b"-ERR this node does not know the command that was passed on to it\r\n"
 
 
@@ -100,7 +102,7 @@ class Forwarding:
     def start(self, job: Job) -> None:
         """Run a command on the leader of its keys, which are in one partition. Raises ClientError before any effect."""
         coordinator = self._coordinator
-        if job.is_stale(is_delayed=job.held_since != 0.0 or job.retried_since != 0.0) and job.words[0] != RELEASE:
+        if job.is_stale(is_delayed=_has_waited(job)) and job.words[0] != RELEASE:
             raise NoQuorumError("the key's leader was not reached in time", outcome=Outcome.NOTHING_DONE)
         if self._held:
             # Commands that wait for their leader come first.
@@ -256,8 +258,13 @@ class Forwarding:
         waiting: list[Job | None] = [*jobs]
         on_answer = partial(self._answered, waiting)
         call = PendingRpc(leader, on_answer, COMMANDS.decode_answer, sent_at=now + wait_s, timeout_s=timeout_s)
-        call.left, call.is_stale = len(jobs), partial(_are_stale, jobs)
+        call.left, call.is_stale = len(jobs), partial(self._is_call_stale, jobs, leader, now)
         self._operations.rpc.send(call, COMMANDS.name, body)
+
+    def _is_call_stale(self, jobs: list[Job], leader: NodeId, sent_at: float) -> bool:
+        """A leader also asks about the first RPC on a link that was only idle. Nothing has delayed that one."""
+        usual_s = UNDELAYED_S + self._coordinator.deadlines.far_peers.get(leader, 0.0)
+        return _are_stale(jobs, is_late=self._turn.now - sent_at >= usual_s)
 
     def _followers(self, leader: NodeId, jobs: list[Job]) -> list[int]:
         places = [place for place, job in enumerate(jobs) if job.follows]
@@ -533,13 +540,18 @@ class _DeputyJob(Job):
         self.ended.set(None)
 
 
-def _are_stale(jobs: list[Job]) -> bool:
-    """Return whether a leader should drop an RPC that has arrived late. It can only drop the whole RPC.
+def _has_waited(job: Job) -> bool:
+    """Return whether a command was held for its leader, or has failed before."""
+    return job.held_since != 0.0 or job.retried_since != 0.0
+
+
+def _are_stale(jobs: list[Job], *, is_late: bool) -> bool:
+    """Return whether a leader should drop an RPC that has arrived after a silence. It can only drop the whole RPC.
 
     A blocked command or a linearizable write can outlast any timeout of its client, so a single stale one is enough.
     This node then retries the other commands, except eventually consistent writes, which fail without an effect.
     """
-    stale = [job for job in jobs if job.is_stale(is_delayed=True)]
+    stale = [job for job in jobs if job.is_stale(is_delayed=is_late or _has_waited(job))]
     if len(stale) == len(jobs):
         return True
     return any(job.words[0] == WAIT or (job.is_write and job.numbered is not None) for job in stale)

@@ -73,7 +73,7 @@ class ClientEnded:
 
 @dataclass(slots=True)
 class ClientLost:
-    """A client has closed its connection, but its commands still run."""
+    """A client has closed or reset its connection, so its replies are dropped. The rest of its input still follows."""
 
     client_id: int
 

@@ -19,6 +19,8 @@ from respkv.server.open_files import connection_limits
 
 READ: Final = select.EPOLLIN
 WRITE: Final = select.EPOLLOUT
+BROKEN: Final = select.EPOLLHUP | select.EPOLLERR
+"""epoll reports these events whatever a channel waits for."""
 ACCEPTS_PER_TURN_MAX: Final = 64
 HANDSHAKE_S: Final = 5.0
 FULL_WARNING_S: Final = 60.0

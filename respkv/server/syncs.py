@@ -77,14 +77,11 @@ class SyncSender:
     async def _watch(self, channel: ClientChannel, is_written: trio.Event, scope: trio.CancelScope) -> None:
         """Send newlines until the file is written, and cancel the scope when the connection is closed."""
         await trio.sleep(KEEP_ALIVE_S)
-        while self._is_open(channel):
+        while not channel.is_broken:
             if not is_written.is_set():
                 channel.send([b"\n"])
             await trio.sleep(KEEP_ALIVE_S)
         scope.cancel()
-
-    def _is_open(self, channel: ClientChannel) -> bool:
-        return channel.client_id in self._clients.by_id
 
     async def _write_and_send(self, channel: ClientChannel, mark: bytes, is_written: trio.Event) -> tuple[bool, str]:
         folder = hold_path(self._directory, f"{_PREFIX}{channel.client_id}")
@@ -117,7 +114,7 @@ class SyncSender:
 
     async def _send(self, channel: ClientChannel, data: bytes) -> None:
         """Return when the socket has taken the data. Raises OSError."""
-        if self._is_open(channel):
+        if not channel.is_broken:
             is_sent = trio.Event()
             channel.send_and_tell(data, is_sent.set)
             if not is_sent.is_set():
@@ -125,7 +122,7 @@ class SyncSender:
                     await is_sent.wait()
             if not is_sent.is_set():
                 raise TimeoutError(f"the client has stopped reading for {STALL_S} s")
-        if not self._is_open(channel):
+        if channel.is_broken:
             raise ConnectionResetError("the client has closed the connection")
 
 

@@ -24,6 +24,7 @@ A seed decides everything, so each failure can be repeated.
 `caches`      checks of a database that evicts keys
 `groups`      checks of consumer groups
 `pipelines`   seeds with `--pipelines`: their clients, and the checks of program order
+`endings`     clients that close or reset their connections in a pipeline, and the check that a prefix of it has run
 `verdict`     one run of a seed, from the start of the cluster to the checks
 
 Regions:

@@ -8,6 +8,8 @@ Check 2: Once a client has seen write n of another one, its later reads show all
 more than three nodes this is checked only if reads ask all replicas: a read repair may copy a later write first.
 Check 3: A counter that all clients increment under WATCH loses no increment.
 Check 4: Every command is answered, and none with an error.
+
+Further clients end their connections in the middle of a pipeline (see `endings`).
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ from collections.abc import Generator, Iterator
 from typing import Final
 
 from respkv.simulation.clients import Reader
+from respkv.simulation.endings import Endings
 from respkv.simulation.features import Feature
 from respkv.simulation.history import Request
 from respkv.simulation.long_scripts import prolonged
@@ -27,6 +30,7 @@ from respkv.simulation.world import World
 PAUSE_S: Final = 0.04
 PATIENCE_S: Final = 30.0
 """A command may wait for several long scripts."""
+ENDINGS_COUNT: Final = 12
 PIPELINE_LEN_MAX: Final = 8
 MIX_LEN_MAX: Final = 40
 """Longer pipelines of GET and SET go to the leader (see `node.clients.mixes`)."""
@@ -70,9 +74,13 @@ def play_pipelines(world: World) -> Iterator[str]:
         return
     world.schedule.run_until(world.schedule.now + 2.5)
     load = Pipelines(world, random.Random(world.rng.random()))
-    load.start(world.scenario.load_s)
-    world.wait(lambda: "".join(load.unanswered()), 2 * PATIENCE_S)
-    yield from load.unanswered() or load.check()
+    endings = Endings(world, databases=world.scenario.databases, count=ENDINGS_COUNT, is_calm=True)
+    endings.prepare()
+    for programs in load, endings:
+        programs.start(world.scenario.load_s)
+    world.wait(lambda: "".join(load.unanswered() + endings.unanswered()), 2 * PATIENCE_S)
+    for programs in load, endings:
+        yield from programs.unanswered() or programs.check()
 
 
 class Pipelines(Programs):

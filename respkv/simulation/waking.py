@@ -5,6 +5,8 @@ however it hung up. After a short one it holds if the hang-up was seen, and the 
 Check 2: A client that sends and closes at once loses nothing in a short gap.
 Check 3: A connection that streams writes and reads to one key sees them in order.
 Check 4: An idle client is closed only at the affected node, and only after a long gap.
+
+Further clients end their connections in the middle of a pipeline (see `endings`).
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from typing import Final
 from respkv.databases import stored
 from respkv.resp.writer import bulks
 from respkv.simulation.clients import Reader
+from respkv.simulation.endings import Endings
 from respkv.simulation.history import Outcome, Request
 from respkv.simulation.process import Process
 from respkv.simulation.programs import Packet, Program, Programs, send
@@ -31,6 +34,7 @@ ROUND_S: Final = 0.35
 BEGIN_S: Final = 0.5
 """The gap begins this long after the clients."""
 PATIENCE_S: Final = 60.0
+ENDINGS_COUNT: Final = 8
 DATABASES: Final = (0, 1, LINEARIZABLE)
 PLACES: Final = ("unread", "unaccepted", "backlog", "begun")
 """Where a command is when the gap ends."""
@@ -45,12 +49,16 @@ def play_waking(world: World) -> Iterator[str]:
         yield f"not at rest after the start: {unrest}"
         return
     world.schedule.run_until(world.schedule.now + 2.5)
+    endings = Endings(world, databases=DATABASES, count=ENDINGS_COUNT, is_calm=False)
+    endings.prepare()
     load = Waking(world, random.Random(world.rng.random()))
     load.start(BEGIN_S + world.scenario.load_s + 1.0)
-    if unrest := world.wait(lambda: "".join(load.unanswered()) or world.unrest(), PATIENCE_S):
+    endings.start(2 * BEGIN_S)
+    if unrest := world.wait(lambda: "".join(load.unanswered() + endings.unanswered()) or world.unrest(), PATIENCE_S):
         yield f"not at rest after the gap: {unrest}"
         return
     yield from load.check()
+    yield from endings.check()
 
 
 class _RawClient:

@@ -9,13 +9,17 @@ import socket
 import ssl
 import struct
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import redis
+from redis.backoff import ExponentialBackoff
+from redis.retry import Retry
 
 from respkv.node.clients.gaps import LONG_GAP_MIN_S
 from respkv.server.sockets import ACCEPTS_PER_TURN_MAX
 from tests.support.certificates import Authority
-from tools.cluster.harness import HOST, free_ports, running_cluster, wait_until
+from tools.cluster.harness import HOST, PATIENCE_S, free_ports, running_cluster, wait_until
 from tools.cluster.wire import Wire, packed, wire_to
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.stock("openssl")]
@@ -114,3 +118,20 @@ def test_a_long_pause_closes_connections_that_a_proxy_keeps_open(nodes, connect)
         assert nodes[1].ask("MSET", *[word for name in wires for word in (name, "new")]) == b"OK"
     assert values_after_waking(nodes, list(wires)) == dict.fromkeys(wires, b"new")
     assert "this node was paused or heard no peer for at least 2.5 s" in nodes[0].log()
+
+
+def test_workers_get_their_next_job_after_a_long_pause(nodes):
+    """`redis.Redis` retries by default. The options for `from_url` are those of docs/failover.md."""
+    assert nodes[0].ask("CONFIG", "SET", "request-timeout", 1000) == b"OK"
+    workers = [
+        redis.Redis(host=HOST, port=nodes[0].port),
+        redis.from_url(f"redis://{HOST}:{nodes[0].port}", retry=Retry(ExponentialBackoff(), 10)),
+    ]
+    with ThreadPoolExecutor() as pool, workers[0], workers[1]:
+        jobs = [pool.submit(worker.blpop, "jobs") for worker in workers]
+        wait_until("they wait", lambda: nodes[0].info("clients")["blocked_clients"] == "2")
+        with stopped(nodes[0]):
+            time.sleep(5.0)
+        nodes.wait_ready()
+        assert nodes[1].ask("RPUSH", "jobs", "a", "b") == 2
+        assert sorted(job.result(PATIENCE_S) for job in jobs) == [(b"jobs", b"a"), (b"jobs", b"b")]

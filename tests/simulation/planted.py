@@ -46,6 +46,7 @@ from tests.linearizable import test_linearizable_leaders as leaders
 from tests.linearizable import test_shard_rules as shard_rules
 from tests.linearizable import test_shard_switches as shard_switches
 from tests.node import test_caches_with_faults as test_caches
+from tests.node import test_endings as endings
 from tests.node import test_expiry_in_outages as outages
 from tests.node import test_gaps, test_joining, test_rings, test_shortcuts, test_sweeps, test_unloaded_keys
 from tests.node import test_pipeline_order as pipelined
@@ -615,6 +616,17 @@ SCENES: dict[str, Callable[[], None]] = {
         pipelined.test_a_reader_that_sees_a_flag_finds_the_data, "GET {t}flag", "INCR {t}flag"
     ),
     "held command overtaken": partial(pipelined.test_only_the_commands_behind_a_held_one_wait_with_it, "near"),
+    "rest of a mix is skipped": endings.test_simulated_clients_end_their_connections_at_any_moment,
+    "closed wait gets nil": endings.test_simulated_clients_end_their_connections_at_any_moment,
+    "commands follow a failure": partial(
+        endings.test_nothing_begins_behind_a_failed_command_of_a_client_that_has_given_up,
+        endings.reset,
+        endings.pairs(9),
+    ),
+    "idle link delays a command": endings.test_a_link_that_was_only_idle_has_delayed_no_command,
+    "starved call closes all": partial(
+        test_gaps.test_a_long_call_without_heartbeats_is_told_from_a_pause_by_its_cpu_time, 0.1, True, 0.03
+    ),
     "read overtakes WATCH": partial(pipelined.test_a_read_waits_for_the_watch_of_its_key, ()),
     "only the first replica reports": streamed.test_a_replica_that_catches_up_names_the_key_again,
     "late report taken for a duplicate": streamed.test_a_replica_that_catches_up_names_the_key_again,

@@ -190,8 +190,10 @@ def _wait_or_claim(request: Request, blocked: Blocked, reading: Reading, parts: 
         reply = yield from _wait_for_new(request, blocked, only_new, reading.streams, until=until)
         if reply in NOTHING and not blocked.is_over:
             reply = _joined((yield from _read_parts(request, reading, parts)))
-        if reply not in NOTHING or blocked.is_over:
+        if reply not in NOTHING:
             return reply
+        if blocked.is_over:
+            return blocked.last_reply()
 
 
 def _wait_for_new(

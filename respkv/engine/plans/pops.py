@@ -22,6 +22,7 @@ from typing import Any, Final
 
 from respkv.coordinator.refusals import is_late, may_have_effect
 from respkv.databases import is_linearizable, prefix_of, stored
+from respkv.engine.client import WAIT_ENDED
 from respkv.engine.context import Request
 from respkv.engine.forwarding import NOT_KNOWN
 from respkv.engine.plans.blocking import (
@@ -41,7 +42,7 @@ from respkv.leader.internal_names import AGAIN, MOVE, NOTHING, PEEK, POP, POP_AG
 from respkv.leader.offers import FROM_LEFT, FROM_RIGHT
 from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least
 from respkv.resp.replies import blobs_in
-from respkv.resp.writer import NULL_2, ONE, null_array
+from respkv.resp.writer import NULL_2, ONE
 from respkv.transport.steps import Lead, Pause, Result, Step, Steps
 from respkv.versions.records import LIST, SORTED_SET
 
@@ -129,7 +130,7 @@ def block_on_move(request: Request, *, look: list[bytes], give: Callable[[bytes]
     _, found = yield from blocked.find([wait])
     if blocked.is_gone:
         release(request, source, token)
-        return null_array(request.resp)
+        return WAIT_ENDED
     return (yield from finish_move(request, found, look=look, token=token, give=give))
 
 
@@ -169,7 +170,7 @@ def pop_across(request: Request, command: Command) -> Steps:
         push = _giving_back(reply, prefix_of(keys[0]), kind=kind, is_last=is_last)
         request.context.operations.lead(push, request.quorum, given_back.set, 2)
         yield given_back
-        return null_array(request.resp)
+        return WAIT_ENDED
     return reply
 
 

@@ -221,7 +221,8 @@ class _LongScript:
             advice = f"{'FUNCTION' if run.is_function else 'SCRIPT'} KILL ends it"
             context.turn.events.append(("warning", f"{self._name} has run for {seconds:.1f} s; {advice}"))
         # A client that has sent QUIT still waits for the reply.
-        if seconds >= ABANDONED_S and (client.has_ended or client.has_hung_up or client.id not in context.clients):
+        has_left = client.has_ended or client.has_hung_up or client.is_lost or client.id not in context.clients
+        if seconds >= ABANDONED_S and has_left:
             run.kill()
             if client.is_lost:
                 # Each script behind this one could take as long.

@@ -177,6 +177,7 @@ class Gaps:
         if _awaits_reply(session) and _has_waited(hang_up, within_s=self._turn.now - session.last_active):
             session.has_given_up = True
             self.close_given_up([session])
+        session.stop_waiting()
 
     def close_given_up(self, sessions: Iterable[Session]) -> None:
         """Close those of some clients that have given up, if this node is unfit (rule 5)."""

@@ -66,8 +66,8 @@ class Mix:
         self.commands: list[list[bytes]] = []
         self.replies: list[bytes] = []
         """One for each command. It is empty if the command has yet to run."""
-        self.has_failed = False
-        """Whether a leader has replied with an error to a whole job."""
+        self.errors = b""
+        """The errors with which leaders have replied to whole jobs."""
         self._entries: list[Command] = []
         self._lines: list[list[bytes]] = []
         """The commands with the stored names of their keys."""
@@ -134,7 +134,8 @@ class Mix:
                     written.add(self._lines[place][1])
                 if self._lines[place][1] in written:
                     self.replies[place] = reply
-        self.has_failed = self.has_failed or reply.startswith(b"-")
+        if reply.startswith(b"-"):
+            self.errors += reply
         self._jobs_left -= 1
         if not self._jobs_left:
             self._count()

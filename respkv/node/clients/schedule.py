@@ -70,6 +70,10 @@ class ScheduledClient(Client):
         """Let later commands wait for a pending removal. Returns False if it must not go on in slices."""
         raise NotImplementedError
 
+    def end_wait(self) -> bytes:
+        """Return the reply to a command like BLPOP whose wait has ended with the connection."""
+        raise NotImplementedError
+
     def weigh(self, reply: bytes) -> bytes:
         """Count a reply or a message, and return what to keep of it."""
         raise NotImplementedError

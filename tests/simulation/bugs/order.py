@@ -9,7 +9,9 @@ from respkv.coordinator.reads import Reads
 from respkv.engine.spec import Command
 from respkv.leader import blocked
 from respkv.node.clients.dispatch import Dispatcher
+from respkv.node.clients.mixes import Mix
 from respkv.node.clients.scopes import Scopes
+from respkv.node.clients.session import Session
 from respkv.node.clients.shortcuts import Shortcuts
 from tests.simulation.bug import Patch, bug
 
@@ -58,3 +60,29 @@ def read_overtakes_watch() -> list[Patch]:
         return dict.fromkeys(users, READS) if command.shown_name == "watch" else users
 
     return [(Dispatcher, "holders_of", as_read)]
+
+
+# --- A connection ends.
+
+
+@bug("rest of a mix is skipped")
+def rest_of_a_mix_is_skipped() -> list[Patch]:
+    """What the leader has left undone is dropped for a client that has hung up, but the commands behind it run."""
+    end_mix = Session._end_mix
+
+    def skipping(self: Session, mix: Mix) -> None:
+        if self.has_left and b"" in mix.replies:
+            del mix.replies[mix.replies.index(b"") :]
+        end_mix(self, mix)
+
+    return [(Session, "_end_mix", skipping)]
+
+
+@bug("commands follow a failure")
+def commands_follow_a_failure() -> list[Patch]:
+    return [(Session, "_close_after", lambda self, replies: None)]
+
+
+@bug("closed wait gets nil")
+def closed_wait_gets_nil() -> list[Patch]:
+    return [(Session, "end_wait", lambda self: b"*-1\r\n")]

@@ -70,13 +70,13 @@ def given_up_command_is_retried() -> list[Patch]:
 @bug("stale wait is confirmed")
 def stale_wait_is_confirmed() -> list[Patch]:
     """The woken node tells the leader that it still waits for the command."""
-    return [(forwarding, "_are_stale", lambda jobs: False)]
+    return [(forwarding, "_are_stale", lambda jobs, is_late: False)]
 
 
 @bug("stale command runs with others")
 def stale_command_runs_with_others() -> list[Patch]:
     """A late RPC is confirmed as long as one of its clients waits."""
-    return [(forwarding, "_are_stale", lambda jobs: all(job.is_stale(is_delayed=True) for job in jobs))]
+    return [(forwarding, "_are_stale", lambda jobs, is_late: all(job.is_stale(is_delayed=is_late) for job in jobs))]
 
 
 @bug("stale transaction goes on")
@@ -125,7 +125,17 @@ def long_turn_closes_all() -> list[Patch]:
 
 @bug("long call closes all")
 def long_call_closes_all() -> list[Patch]:
-    return [(gaps, "WORK_RATIO_MIN", math.inf)]
+    return [(Gaps, "note_work", lambda self, now, cpu_s, measure_share: None)]
+
+
+@bug("starved call closes all")
+def starved_call_closes_all() -> list[Patch]:
+    return [(gaps, "STARVED_RATIO_MIN", math.inf)]
+
+
+@bug("idle link delays a command")
+def idle_link_delays_a_command() -> list[Patch]:
+    return [(forwarding, "UNDELAYED_S", 0.0)]
 
 
 @bug("dead peers close all")
