@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from respkv import formats
-from respkv.simulation.linearizable_scenario import draw_linearizable
-from respkv.simulation.mixed_scenario import draw_mixed
+from respkv.simulation.linearizable.linearizable_scenario import draw_linearizable
+from respkv.simulation.mixed.mixed_scenario import draw_mixed
 from respkv.simulation.seeds import draw
 
 PACKAGE = Path(__file__).parent.parent / "respkv"

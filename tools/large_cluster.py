@@ -34,10 +34,10 @@ if __name__ == "__main__":
 
 from respkv.node.turns import Departures
 from respkv.simulation.clients import Reader
-from respkv.simulation.gray_probes import Packets, Probe
-from respkv.simulation.gray_results import repeated_results
-from respkv.simulation.gray_run import DRAIN_S, GrayRun
-from respkv.simulation.gray_scenario import FAILOVER_S, OF_REGIONS, PROMISES, gray_scenario
+from respkv.simulation.gray.gray_probes import Packets, Probe
+from respkv.simulation.gray.gray_results import repeated_results
+from respkv.simulation.gray.gray_run import DRAIN_S, GrayRun
+from respkv.simulation.gray.gray_scenario import FAILOVER_S, OF_REGIONS, PROMISES, gray_scenario
 from respkv.simulation.history import Outcome
 from respkv.simulation.process import Process
 from respkv.simulation.scenario import Scenario

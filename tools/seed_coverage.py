@@ -11,9 +11,9 @@ from functools import partial
 from typing import Final
 
 from respkv.simulation.features import PAIRS, Encounter, Feature
-from respkv.simulation.mixed_scenario import draw_mixed
-from respkv.simulation.paging_scenario import mostly_collections
-from respkv.simulation.region_scenario import draw_regions
+from respkv.simulation.mixed.mixed_scenario import draw_mixed
+from respkv.simulation.paging.paging_scenario import mostly_collections
+from respkv.simulation.regions.region_scenario import draw_regions
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.verdict import Verdict, play
 

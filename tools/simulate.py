@@ -41,17 +41,17 @@ if "--planted" not in sys.argv:
     load_compiled()
 
 from respkv.simulation.features import PAIRS, Encounter, Feature, Pair
-from respkv.simulation.gray_scenario import PROMISES, draw_gray
-from respkv.simulation.linearizable_scenario import draw_linearizable
-from respkv.simulation.mixed_scenario import draw_mixed
-from respkv.simulation.operator_scenario import draw_operator
-from respkv.simulation.paging_scenario import mostly_collections
+from respkv.simulation.gray.gray_scenario import PROMISES, draw_gray
+from respkv.simulation.gray.waking_scenario import draw_waking
+from respkv.simulation.linearizable.linearizable_scenario import draw_linearizable
+from respkv.simulation.mixed.mixed_scenario import draw_mixed
+from respkv.simulation.operator.operator_scenario import draw_operator
+from respkv.simulation.paging.paging_scenario import mostly_collections
 from respkv.simulation.pipelines import draw_pipelines
-from respkv.simulation.region_scenario import draw_regions
+from respkv.simulation.regions.region_scenario import draw_regions
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.seeds import RARE, draw
 from respkv.simulation.verdict import Verdict, play
-from respkv.simulation.waking_scenario import draw_waking
 from tools.seed_coverage import SEARCHES
 
 if "--planted" in sys.argv:

@@ -29,8 +29,8 @@ from respkv.compilation import HOT, PACKAGE, PROFILE_FILE
 from respkv.datatypes.elements import runs, sections
 from respkv.simulation.clients import Reader
 from respkv.simulation.features import Feature
-from respkv.simulation.mixed_scenario import draw_without_stock
-from respkv.simulation.paging_scenario import with_paging
+from respkv.simulation.mixed.mixed_scenario import draw_without_stock
+from respkv.simulation.paging.paging_scenario import with_paging
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.verdict import play
 from respkv.simulation.world import World

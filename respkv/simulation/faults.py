@@ -7,7 +7,7 @@ import random
 from collections.abc import Callable
 
 from respkv.simulation.features import Feature
-from respkv.simulation.gray_faults import GrayFault
+from respkv.simulation.gray.gray_faults import GrayFault
 from respkv.simulation.network import Pairs
 from respkv.simulation.process import Process
 from respkv.simulation.scenario import JUMP_MS

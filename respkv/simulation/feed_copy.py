@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from respkv.datatypes.collection import Collection, open_record, without_flushed
 from respkv.simulation.disk import Disk
-from respkv.simulation.stored_units import Content, contents, record_of
+from respkv.simulation.paging.stored_units import Content, contents, record_of
 from respkv.storage.changes import Change
 from respkv.storage.store import Store
 from respkv.versions.records import ABSENT, describe, is_collection

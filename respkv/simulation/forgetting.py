@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 from respkv import formats
 from respkv.databases import stored
+from respkv.simulation.checks.copies import held_record
 from respkv.simulation.clients import Reader
-from respkv.simulation.copies import held_record
 from respkv.simulation.process import Process
 from respkv.simulation.world import World
 

@@ -13,39 +13,39 @@ from collections.abc import Iterator
 
 from respkv.engine.plans.script import RESERVED_S
 from respkv.repair.reaping.tombstones import REAP, SETTLE, plan
-from respkv.simulation import copies
-from respkv.simulation.absences import Absence
-from respkv.simulation.backups import Backups
-from respkv.simulation.canaries import Canaries
+from respkv.simulation.backups.backups import Backups
+from respkv.simulation.checks import copies
 from respkv.simulation.clients import GIVE_UP_S, Client, Connection, Reader, unanswered
-from respkv.simulation.documents import Documents
-from respkv.simulation.edits import Edits
-from respkv.simulation.encounters import Encounters
-from respkv.simulation.expiring_sets import ExpiringSets
 from respkv.simulation.faults import Faults
 from respkv.simulation.features import Feature
-from respkv.simulation.filters import Filters
-from respkv.simulation.followers import Follower
-from respkv.simulation.intersections import Intersections
-from respkv.simulation.ledgers import Ledgers
-from respkv.simulation.linearizable_load import LinearizableLoad
+from respkv.simulation.linearizable.linearizable_load import LinearizableLoad
+from respkv.simulation.mixed.absences import Absence
+from respkv.simulation.mixed.documents import Documents
+from respkv.simulation.mixed.edits import Edits
+from respkv.simulation.mixed.encounters import Encounters
+from respkv.simulation.mixed.expiring_sets import ExpiringSets
+from respkv.simulation.mixed.filters import Filters
+from respkv.simulation.mixed.followers import Follower
+from respkv.simulation.mixed.intersections import Intersections
+from respkv.simulation.mixed.ledgers import Ledgers
+from respkv.simulation.mixed.observer import Observer
+from respkv.simulation.mixed.operators import Operator
+from respkv.simulation.mixed.orderly_changes import OrderlyChanges
+from respkv.simulation.mixed.range_removals import RangeRemovals
+from respkv.simulation.mixed.replacements import Replacement
+from respkv.simulation.mixed.stock import Stock
+from respkv.simulation.mixed.subscribers import Subscribers
+from respkv.simulation.mixed.top_keys import TopKeys
+from respkv.simulation.mixed.trimmed_sets import TrimmedSets
+from respkv.simulation.mixed.unique_keys import SPARE_DATABASE, UniqueKeys
 from respkv.simulation.network import Link
-from respkv.simulation.observer import Observer
-from respkv.simulation.operators import Operator
-from respkv.simulation.orderly_changes import OrderlyChanges
 from respkv.simulation.process import Process
 from respkv.simulation.programs import Programs
-from respkv.simulation.range_removals import RangeRemovals
-from respkv.simulation.region_promises import LOCAL_KINDS, Comparisons, check_local_service, note_spreading
-from respkv.simulation.replacements import Replacement
-from respkv.simulation.search_walks import Walks
-from respkv.simulation.searches import Searches
+from respkv.simulation.regions.canaries import Canaries
+from respkv.simulation.regions.region_promises import LOCAL_KINDS, Comparisons, check_local_service, note_spreading
+from respkv.simulation.search.search_walks import Walks
+from respkv.simulation.search.searches import Searches
 from respkv.simulation.small_steps import has_small_reads
-from respkv.simulation.stock import Stock
-from respkv.simulation.subscribers import Subscribers
-from respkv.simulation.top_keys import TopKeys
-from respkv.simulation.trimmed_sets import TrimmedSets
-from respkv.simulation.unique_keys import SPARE_DATABASE, UniqueKeys
 from respkv.simulation.workload import Workload
 from respkv.simulation.world import STEP_S, World
 from respkv.transport import frames

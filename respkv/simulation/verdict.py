@@ -13,24 +13,25 @@ import msgspec
 from respkv.databases import SHARDED, database_of, shown
 from respkv.ids import NodeId
 from respkv.placement.layout import Layout
-from respkv.simulation import caches, copies, cut_promises, elements, field_deadlines, groups, promises
-from respkv.simulation.backups import Backups
+from respkv.simulation.backups import cut_promises
+from respkv.simulation.backups.backups import Backups
+from respkv.simulation.checks import caches, copies, elements, field_deadlines, groups, promises
+from respkv.simulation.checks.sections_at_rest import check_sections
 from respkv.simulation.clients import Client, Reader, unanswered
 from respkv.simulation.disk import ProcessDied
-from respkv.simulation.encounters import Encounters
-from respkv.simulation.expiring_sets import ExpiringSets
 from respkv.simulation.faults import Faults
 from respkv.simulation.features import Encounter, Pair
 from respkv.simulation.forgetting import Forgetting
-from respkv.simulation.gray_run import GrayRun
-from respkv.simulation.linearizable_load import LinearizableLoad
-from respkv.simulation.operator_run import OperatorRun
+from respkv.simulation.gray.gray_run import GrayRun
+from respkv.simulation.gray.waking import play_waking
+from respkv.simulation.linearizable.linearizable_load import LinearizableLoad
+from respkv.simulation.mixed.encounters import Encounters
+from respkv.simulation.mixed.expiring_sets import ExpiringSets
+from respkv.simulation.operator.operator_run import OperatorRun
 from respkv.simulation.pipelines import play_pipelines
 from respkv.simulation.scenario import Scenario
-from respkv.simulation.sections_at_rest import check_sections
 from respkv.simulation.short_run import ShortRun
 from respkv.simulation.small_steps import drawn_sizes
-from respkv.simulation.waking import play_waking
 from respkv.simulation.workload import Workload
 from respkv.simulation.world import STEP_S, World
 

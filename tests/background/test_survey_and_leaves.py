@@ -2,7 +2,7 @@
 
 import pytest
 
-from respkv.simulation.copies import check_trees
+from respkv.simulation.checks.copies import check_trees
 from tests.simulation.scene import Scene
 
 

@@ -7,9 +7,9 @@ import random
 import pytest
 
 from respkv.backup.coverage import Coverage
-from respkv.simulation.archives import Archive
-from respkv.simulation.backups import Backups
-from respkv.simulation.copies import held_record
+from respkv.simulation.backups.archives import Archive
+from respkv.simulation.backups.backups import Backups
+from respkv.simulation.checks.copies import held_record
 from respkv.simulation.cuts import Snapshot
 from tests.simulation.scene import Scene
 

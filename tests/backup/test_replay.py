@@ -18,8 +18,8 @@ from respkv.datatypes.elements import sections
 from respkv.datatypes.rdb import files
 from respkv.errors import DamageError
 from respkv.moments.notes import clock_note, state_in, state_note
-from respkv.simulation.archives import Archive
-from respkv.simulation.copies import all_keys, comparable, held_record
+from respkv.simulation.backups.archives import Archive
+from respkv.simulation.checks.copies import all_keys, comparable, held_record
 from respkv.simulation.cuts import Snapshot, cut_of
 from respkv.simulation.holds import Base, build_share
 from respkv.storage.freeze import SECTIONS_PARTITION, UNITS_PARTITION

@@ -6,7 +6,7 @@ import pytest
 
 from respkv.cluster.messages import Deltas, Report, encode
 from respkv.node.membership.probation import PROBATION_MIN_S
-from respkv.simulation.gray_scenario import EARLIER_FORMAT, OF_REGIONS, PROMISES, gray_scenario
+from respkv.simulation.gray.gray_scenario import EARLIER_FORMAT, OF_REGIONS, PROMISES, gray_scenario
 from respkv.simulation.verdict import play
 from respkv.storage import store_loading
 from respkv.transport import frames

@@ -12,7 +12,7 @@ import pytest
 
 from respkv.cluster.published import CLEANUP
 from respkv.datatypes.elements import sections
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from tests.simulation.scene import Scene, both_ways
 
 QUICK_REAPING = {"tombstone-grace": "1", "conflict-resolution-prefix": "sibling siblings"}

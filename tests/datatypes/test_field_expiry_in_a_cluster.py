@@ -13,7 +13,7 @@ from respkv.databases import linearizable_prefix, stored
 from respkv.datatypes.elements import sections
 from respkv.datatypes.types import unexpired
 from respkv.repair.rebalancing.ring_changes import RingChanges
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from respkv.storage.section_cache import STEPS_S_PER_TURN
 from respkv.versions.records import has_timer, holds_value
 from tests.simulation.listener import Listener

@@ -6,7 +6,7 @@ import pytest
 
 from respkv import formats
 from respkv.datatypes.elements import sections
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from tests.simulation.restarts import formats_in_use, restart
 from tests.simulation.scene import Scene, both_ways
 from tests.support.leaders import receipts_in

@@ -9,7 +9,7 @@ from respkv.datatypes.collection import open_record
 from respkv.datatypes.types.unions import BITMAP_PIECE_BYTES
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader import executor, runner
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from respkv.versions.records import is_collection
 from tests.simulation.scene import Scene, both_ways
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from tests.simulation.scene import Scene, both_ways
 
 pytestmark = pytest.mark.slow

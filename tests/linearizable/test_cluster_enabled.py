@@ -11,8 +11,8 @@ from respkv.cli.status_warnings import warnings
 from respkv.cluster.ring_paxos import VOTE
 from respkv.commands.cluster.reports import Status
 from respkv.linearizable.closings import Action
-from respkv.simulation.archives import Archive
-from respkv.simulation.backups import Backups
+from respkv.simulation.backups.archives import Archive
+from respkv.simulation.backups.backups import Backups
 from tests.simulation.ballot_scene import BallotScene, argument_of, is_action
 from tests.simulation.scene import Scene
 

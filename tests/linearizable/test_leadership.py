@@ -6,7 +6,7 @@ from respkv.config.shared_config import flush_stamps_in
 from respkv.consensus.ballots import writes_in
 from respkv.databases import linearizable_prefix
 from respkv.linearizable import leadership
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from tests.simulation.scene import Scene, both_ways
 from tests.support.replies import code_of
 

@@ -8,7 +8,7 @@ from respkv.coordinator.batches import ReadBatch
 from respkv.databases import linearizable_prefix
 from respkv.placement.ring import BOTH
 from respkv.simulation.clients import Reader
-from respkv.simulation.linearizable_load import LinearizableLoad
+from respkv.simulation.linearizable.linearizable_load import LinearizableLoad
 from tests.simulation.listener import Listener
 from tests.simulation.scene import Scene, both_ways
 

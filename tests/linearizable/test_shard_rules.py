@@ -8,7 +8,7 @@ import pytest
 
 from respkv.consensus.ballots import Kind
 from respkv.databases import DATABASES
-from respkv.simulation.linearizable_scenario import draw_linearizable
+from respkv.simulation.linearizable.linearizable_scenario import draw_linearizable
 from respkv.simulation.verdict import play
 from respkv.transport import frames
 from tests.simulation.ballot_scene import BallotScene

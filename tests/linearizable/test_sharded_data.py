@@ -9,9 +9,9 @@ import pytest
 
 from respkv.backup.coverage import Coverage, coverage_of, why_uncovered
 from respkv.databases import DATABASES, SHARDED
-from respkv.simulation.archives import Archive
-from respkv.simulation.backups import Backups
-from respkv.simulation.copies import held_record
+from respkv.simulation.backups.archives import Archive
+from respkv.simulation.backups.backups import Backups
+from respkv.simulation.checks.copies import held_record
 from respkv.simulation.cuts import Snapshot
 from tests.simulation.reaping import freeze
 from tests.simulation.scene import Scene

@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 from respkv.compilation import HOT, PACKAGE, source_path
-from respkv.simulation.mixed_scenario import draw_mixed
+from respkv.simulation.mixed.mixed_scenario import draw_mixed
 from respkv.simulation.process import Process, Startup
 from respkv.simulation.verdict import play
 from respkv.storage.section_cache import SectionCache

@@ -8,9 +8,9 @@ from respkv.cluster.detector import BUSY_MAX_S
 from respkv.config.ports import STANDALONE
 from respkv.node import turns
 from respkv.simulation.clients import Reader
+from respkv.simulation.gray.waking_scenario import waking_scenario
 from respkv.simulation.overload import Overload
 from respkv.simulation.verdict import play
-from respkv.simulation.waking_scenario import waking_scenario
 from respkv.storage import store_loading
 from tests.simulation.ballot_scene import DATABASE, BallotScene
 from tests.simulation.scene import Scene, both_ways

@@ -7,8 +7,8 @@ from typing import cast
 
 import pytest
 
+from respkv.simulation.checks.promises import STARTING_S, check_patience
 from respkv.simulation.clients import Reader
-from respkv.simulation.promises import STARTING_S, check_patience
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.world import World
 from tests.simulation.scene import Scene

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.node.upkeep.table_survey import OTHER_ROWS
-from respkv.simulation import summaries
+from respkv.simulation.paging import summaries
 from respkv.storage import summary
 from respkv.storage.freeze import PARTITIONS_MAX
 from tests.simulation.scene import Scene

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from respkv.cluster import published
-from respkv.simulation import copies
+from respkv.simulation.checks import copies
 from respkv.storage.freeze import PARTITIONS_MAX
 from tests.simulation.scene import Scene
 

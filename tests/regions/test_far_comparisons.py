@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from tests.simulation.scene import Scene, both_ways
 
 TWO = "eu eu eu us us us"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.repair.reaping.reaper import Reaper
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from respkv.transport import frames
 from respkv.versions.records import INTERVALS_KEPT
 from tests.simulation.restarts import RESTARTS, count_in_lives, restart, totals_held

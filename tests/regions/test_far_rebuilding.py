@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.config.shared_config import marked_nodes
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from tests.simulation.scene import Scene
 
 BRIEF = {"max-downtime": "5"}

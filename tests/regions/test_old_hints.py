@@ -8,7 +8,7 @@ import pytest
 
 from respkv import formats
 from respkv.cluster import published
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from respkv.transport import frames
 from tests.simulation.scene import Scene
 

@@ -13,7 +13,7 @@ from respkv.search.definitions import parse_definition
 from respkv.search.query_tree import AllOf, AnyOf, Maybe, Not
 from respkv.search.requests import parse_search
 from respkv.search.results import Upgrade
-from respkv.simulation.naive_search import draw_aggregation, draw_document, draw_schema, draw_search
+from respkv.simulation.search.naive_search import draw_aggregation, draw_document, draw_schema, draw_search
 from tests.support.search import Shards, words_in
 
 SCHEMA = "SCHEMA t TEXT u TEXT g TAG n NUMERIC"

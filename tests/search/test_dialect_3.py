@@ -10,7 +10,7 @@ import pytest
 from respkv.errors import ClientError
 from respkv.search import documents
 from respkv.search.definitions import parse_definition
-from respkv.simulation.naive_search import draw_document, draw_schema, draw_search
+from respkv.simulation.search.naive_search import draw_document, draw_schema, draw_search
 from tests.support.search import Shards, text_of, words_in
 
 

@@ -15,7 +15,7 @@ from respkv.search.matching import recheck
 from respkv.search.places import parse_circle, parse_place
 from respkv.search.requests import parse_search
 from respkv.search.results import Hit
-from respkv.simulation import naive_places
+from respkv.simulation.search import naive_places
 from tests.support.search import Shards, text_of, vector
 
 PLACES = {

@@ -12,7 +12,14 @@ from respkv.search.effort import finish
 from respkv.search.matching import recheck
 from respkv.search.requests import parse_search
 from respkv.search.results import Hit
-from respkv.simulation.naive_search import FAMILIES, PLURAL, draw_aggregation, draw_document, draw_schema, draw_search
+from respkv.simulation.search.naive_search import (
+    FAMILIES,
+    PLURAL,
+    draw_aggregation,
+    draw_document,
+    draw_schema,
+    draw_search,
+)
 from tests.support.naive_words import WordQuery
 from tests.support.search import PARTITIONS, Shards
 

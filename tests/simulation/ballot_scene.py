@@ -16,8 +16,8 @@ from respkv.consensus.messages import BALLOT
 from respkv.databases import SHARDED, linearizable_prefix, shown
 from respkv.linearizable.closings import CLOSE, Action
 from respkv.node import turns
+from respkv.simulation.checks.copies import held_record
 from respkv.simulation.clients import Reader
-from respkv.simulation.copies import held_record
 from respkv.transport import frames
 from tests.simulation.scene import Scene
 

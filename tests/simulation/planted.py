@@ -20,11 +20,11 @@ from respkv.config.database_directives import OF_DATABASES
 from respkv.leader import internal_names
 from respkv.placement.decoding import decode_ring
 from respkv.simulation.features import Feature
-from respkv.simulation.mixed_scenario import RING_CHANGES, draw_mixed, draw_without_stock
-from respkv.simulation.paging_scenario import mostly_collections
+from respkv.simulation.linearizable.sharded_scenario import mixed_with_shards
+from respkv.simulation.mixed.mixed_scenario import RING_CHANGES, draw_mixed, draw_without_stock
+from respkv.simulation.paging.paging_scenario import mostly_collections
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.seeds import RARE
-from respkv.simulation.sharded_scenario import mixed_with_shards
 from respkv.simulation.verdict import Verdict, play
 from tests.backup import test_backups_with_faults as test_moments
 from tests.cluster import test_clock_jumps as wrong_clocks

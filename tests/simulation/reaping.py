@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from tests.simulation.scene import Scene
 
 

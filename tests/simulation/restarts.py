@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.folding import totals_count
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from respkv.versions.records import HASH
 from tests.simulation.scene import Scene
 

@@ -7,8 +7,8 @@ from typing import Any
 
 from respkv.cluster.published import RELEASE
 from respkv.node.node import Node
+from respkv.simulation.checks.copies import check_copies, check_replicas
 from respkv.simulation.clients import Reader
-from respkv.simulation.copies import check_copies, check_replicas
 from respkv.simulation.process import Process
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.world import World

@@ -6,7 +6,7 @@ import pytest
 
 from respkv.keyspace.keyspace import Keyspace
 from respkv.repair.rebuilding.downtime import Downtime
-from respkv.simulation.linearizable_scenario import draw_linearizable
+from respkv.simulation.linearizable.linearizable_scenario import draw_linearizable
 from respkv.simulation.verdict import play
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.cluster.state import RING_FILE
-from respkv.simulation.backups import Backups
+from respkv.simulation.backups.backups import Backups
 from tests.simulation.scene import both_ways
 from tests.simulation.streamed import Streamed
 

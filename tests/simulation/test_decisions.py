@@ -3,8 +3,8 @@
 import pytest
 
 from respkv.consensus.ballots import Kind, proposal_key
-from respkv.simulation.copies import held_record
-from respkv.simulation.decisions import SYNCED_S, Decisions
+from respkv.simulation.checks.copies import held_record
+from respkv.simulation.linearizable.decisions import SYNCED_S, Decisions
 from tests.simulation.ballot_scene import DATABASE, BallotScene
 
 pytestmark = pytest.mark.slow

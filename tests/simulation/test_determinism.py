@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from respkv.simulation.features import Feature
-from respkv.simulation.mixed_scenario import draw_mixed
+from respkv.simulation.mixed.mixed_scenario import draw_mixed
 from respkv.simulation.seeds import draw
 from respkv.simulation.verdict import play
 
@@ -37,7 +37,7 @@ def test_a_seed_gives_the_same_run_in_every_process() -> None:
 @pytest.mark.slow
 def test_a_seed_with_indexes_gives_the_same_run_in_every_process() -> None:
     program = """
-from respkv.simulation.mixed_scenario import draw_mixed
+from respkv.simulation.mixed.mixed_scenario import draw_mixed
 from respkv.simulation.verdict import play
 print(play(draw_mixed(323)).digest)
 """

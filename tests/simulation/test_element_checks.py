@@ -2,7 +2,7 @@
 
 import pytest
 
-from respkv.simulation.elements import Story
+from respkv.simulation.checks.elements import Story
 from respkv.simulation.history import Request
 
 REMOVAL = ("eu", 2, "SREM t e")

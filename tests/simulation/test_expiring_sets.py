@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.datatypes.elements import sections
-from respkv.simulation.expiring_sets import EARLY_MS, LATE_MS
+from respkv.simulation.mixed.expiring_sets import EARLY_MS, LATE_MS
 from tests.simulation.scene import Scene, both_ways
 from tests.support.leaders import Peer
 

@@ -10,18 +10,19 @@ import pytest
 from respkv.background.local_node import LocalNode
 from respkv.config import baseline
 from respkv.databases import SPREAD, stored
-from respkv.simulation import promises, short_run, verdict
-from respkv.simulation.backups import Backups
-from respkv.simulation.copies import check_startup_scans, comparable
-from respkv.simulation.edits import Edits, _Change
-from respkv.simulation.elements import check_elements
+from respkv.simulation import short_run, verdict
+from respkv.simulation.backups.backups import Backups
+from respkv.simulation.checks import promises
+from respkv.simulation.checks.copies import check_startup_scans, comparable
+from respkv.simulation.checks.elements import check_elements
 from respkv.simulation.faults import Faults
 from respkv.simulation.history import Request
-from respkv.simulation.operator_desk import Desk, Host
+from respkv.simulation.mixed.edits import Edits, _Change
+from respkv.simulation.mixed.subscribers import Subscribers
+from respkv.simulation.mixed.unique_keys import UniqueKeys
+from respkv.simulation.operator.operator_desk import Desk, Host
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.short_run import HINTS_S, check_hints_arrive
-from respkv.simulation.subscribers import Subscribers
-from respkv.simulation.unique_keys import UniqueKeys
 from respkv.simulation.world import World
 from respkv.versions import records
 from tests.simulation.scene import Scene

@@ -4,8 +4,8 @@ import math
 
 import pytest
 
-from respkv.simulation.linearizability import UNKNOWN, Operation, check
-from respkv.simulation.one_redis import Script
+from respkv.simulation.linearizable.linearizability import UNKNOWN, Operation, check
+from respkv.simulation.linearizable.one_redis import Script
 
 OK = b"OK"
 TIMEOUT = Exception("TIMEOUT perhaps")

@@ -3,7 +3,7 @@
 import pytest
 
 from respkv.datatypes.elements import directory, sections
-from respkv.simulation.linearizable_scenario import draw_linearizable
+from respkv.simulation.linearizable.linearizable_scenario import draw_linearizable
 from respkv.simulation.verdict import play
 from tests.simulation.scene import Scene
 

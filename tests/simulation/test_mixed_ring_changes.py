@@ -3,7 +3,7 @@
 import pytest
 
 from respkv.simulation.features import Feature
-from respkv.simulation.mixed_scenario import FIRST_STREAM_SEED, RING_CHANGES, draw_mixed
+from respkv.simulation.mixed.mixed_scenario import FIRST_STREAM_SEED, RING_CHANGES, draw_mixed
 from respkv.simulation.verdict import play
 from respkv.simulation.world import World
 

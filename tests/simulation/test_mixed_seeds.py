@@ -6,8 +6,8 @@ import pytest
 
 from respkv import formats
 from respkv.simulation.features import PAIRS, Effects, Feature
-from respkv.simulation.mixed_scenario import draw_features, draw_mixed, draw_without_stock
-from respkv.simulation.paging_scenario import mostly_collections
+from respkv.simulation.mixed.mixed_scenario import draw_features, draw_mixed, draw_without_stock
+from respkv.simulation.paging.paging_scenario import mostly_collections
 from respkv.simulation.verdict import play
 from tests.simulation.bug import BUGS
 from tests.simulation.planted import play_planted

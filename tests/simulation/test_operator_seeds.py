@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from respkv.simulation.operator_run import OperatorRun
-from respkv.simulation.operator_scenario import ACTIONS, LONG_ACTIONS, draw_operator
+from respkv.simulation.operator.operator_run import OperatorRun
+from respkv.simulation.operator.operator_scenario import ACTIONS, LONG_ACTIONS, draw_operator
 from respkv.simulation.verdict import play
 
 STORIES = {

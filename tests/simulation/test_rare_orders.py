@@ -9,7 +9,7 @@ import pytest
 
 from respkv.placement.ring import Ring
 from respkv.repair.rebuilding.downtime import LOST_S
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from respkv.versions.records import siblings_count
 from tests.simulation.scene import Scene, both_ways
 from tests.support.equal_replicas import check_equal

@@ -5,8 +5,8 @@ import random
 import pytest
 
 from respkv.coordinator.relay import Relay
-from respkv.simulation.canaries import Canaries
-from respkv.simulation.region_scenario import draw_regions
+from respkv.simulation.regions.canaries import Canaries
+from respkv.simulation.regions.region_scenario import draw_regions
 from respkv.simulation.verdict import play
 from tests.simulation.scene import Scene
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.simulation.copies import check_idle
+from respkv.simulation.checks.copies import check_idle
 from tests.simulation.scene import Scene, both_ways
 
 STRICT = {"sloppy-quorum": "no"}

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from respkv.simulation.archives import Archive
+from respkv.simulation.backups.archives import Archive
 from tests.simulation.scene import Scene
 
 pytestmark = pytest.mark.slow

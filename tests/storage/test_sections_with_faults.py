@@ -11,9 +11,9 @@ import pytest
 
 from respkv.datatypes.collection import open_record
 from respkv.node.upkeep.reloading import reload
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
+from respkv.simulation.checks.sections_at_rest import check_sections
 from respkv.simulation.scenario import Paging, Scenario
-from respkv.simulation.sections_at_rest import check_sections
 from respkv.simulation.small_steps import drawn_sizes
 from respkv.storage.freeze import PARTITIONS_MAX, UNITS_PARTITION, Row
 from respkv.storage.store_unloading import prepare_unloading, unload_keys

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from respkv.datatypes.collection import open_record
-from respkv.simulation.copies import all_keys, held_record
+from respkv.simulation.checks.copies import all_keys, held_record
 from respkv.simulation.process import Process
 from respkv.versions.records import identity
 from tests.simulation.scene import Scene

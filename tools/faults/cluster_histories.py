@@ -23,7 +23,7 @@ from redis.cluster import RedisCluster
 from redis.exceptions import AskError, NoScriptError, RedisClusterException, WatchError
 from redis.retry import Retry
 
-from respkv.simulation.linearizability import UNKNOWN, Operation
+from respkv.simulation.linearizable.linearizability import UNKNOWN, Operation
 from tools.cluster.wire import Word
 from tools.faults.histories import TAG_START, FailedError, Recorder
 from tools.faults.systems import REPLY_S, System

@@ -10,7 +10,7 @@ from typing import Any
 
 import redis
 
-from respkv.simulation.linearizability import UNKNOWN, Operation
+from respkv.simulation.linearizable.linearizability import UNKNOWN, Operation
 from tools.cluster.wire import Wire, Word, is_error, packed, wire_to
 from tools.faults.systems import REPLY_S, System
 

@@ -27,8 +27,8 @@ from typing import Any
 from redis.exceptions import LockError, NoScriptError
 from redis.lock import Lock
 
-from respkv.simulation.linearizability import Finding, Operation, check
-from respkv.simulation.one_redis import Script, Words
+from respkv.simulation.linearizable.linearizability import Finding, Operation, check
+from respkv.simulation.linearizable.one_redis import Script, Words
 from tools.cluster.harness import wait_until
 from tools.cluster.wire import Word
 from tools.faults.cluster_histories import ClusterRecorder

@@ -22,7 +22,7 @@ from respkv.ids import NO_CLUSTER
 from respkv.node import turns
 from respkv.repair.anti_entropy.differences import record_hash
 from respkv.repair.reaping.tombstones import SETTLE
-from respkv.simulation.backups import Backups
+from respkv.simulation.backups.backups import Backups
 from respkv.simulation.clients import Reader
 from respkv.simulation.disk import Disk
 from respkv.simulation.process import Process

@@ -11,7 +11,7 @@ from respkv.backup import replay
 from respkv.backup.export import entries_of
 from respkv.backup.shares import TRAILER_BYTES
 from respkv.moments import notes
-from respkv.simulation.archives import Archive
+from respkv.simulation.backups.archives import Archive
 from respkv.simulation.cuts import cut_of
 from respkv.simulation.disk import Hold
 from respkv.simulation.holds import build_share

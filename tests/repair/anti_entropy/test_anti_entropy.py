@@ -14,7 +14,7 @@ from respkv.background.pace import Background
 from respkv.node.node import Node
 from respkv.repair.anti_entropy import exchange
 from respkv.repair.anti_entropy import schedule as anti_entropy
-from respkv.simulation.copies import check_trees, held_record
+from respkv.simulation.checks.copies import check_trees, held_record
 from respkv.transport.steps import Rest
 from respkv.versions import records
 from tests.simulation.scene import Scene, both_ways

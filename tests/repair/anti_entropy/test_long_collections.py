@@ -6,7 +6,7 @@ import pytest
 
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.elements import sections
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from respkv.transport import bounds
 from tests.simulation.scene import Scene, both_ways
 

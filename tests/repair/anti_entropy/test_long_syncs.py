@@ -11,7 +11,7 @@ from respkv.datatypes.elements import sections
 from respkv.repair.anti_entropy import collection_sync
 from respkv.repair.anti_entropy.spilled_runs import SpilledRuns
 from respkv.repair.hints import handoff
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from respkv.storage import open_collections
 from respkv.transport.steps import Steps
 from tests.simulation.scene import Scene

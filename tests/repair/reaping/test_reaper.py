@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from respkv.node import turns
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from respkv.storage.freeze import REAPED_PARTITION
 from respkv.storage.log_format import LOG_KEYS_DROPPED
 from respkv.transport import frames

@@ -10,7 +10,7 @@ from respkv.datatypes.folding import TOTALS_MAX
 from respkv.repair.reaping import reaper
 from respkv.repair.reaping.reaper import Reaper
 from respkv.repair.reaping.tombstones import SETTLE
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from respkv.versions.records import INTERVALS_KEPT
 from tests.simulation.restarts import RESTARTS, count_in_lives, formats_in_use, totals_held
 from tests.simulation.scene import Scene, both_ways

@@ -8,7 +8,7 @@ from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.causal_context import FOLDER
 from respkv.datatypes.folding import TOTALS_MAX
 from respkv.repair.reaping.shortening import TOTALS_BEFORE_SWITCH_MAX, LookAnswer, Shortening
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from respkv.transport.steps import Pause
 from tests.simulation.restarts import RESTARTS, count_in_lives, formats_in_use, restart, totals_held
 from tests.simulation.scene import Scene, both_ways

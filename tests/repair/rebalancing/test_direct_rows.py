@@ -7,7 +7,7 @@ import pytest
 from respkv.background.rows import Rows
 from respkv.databases import hidden_key
 from respkv.node.node import Node
-from respkv.simulation.copies import check_idle, check_trees
+from respkv.simulation.checks.copies import check_idle, check_trees
 from respkv.storage import store_loading, store_unloading
 from respkv.storage.changes import Change
 from respkv.transport.steps import Steps

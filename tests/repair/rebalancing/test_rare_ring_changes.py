@@ -10,7 +10,7 @@ import pytest
 from respkv.cluster.state import VOTES_FILE
 from respkv.placement.ring import BOTH
 from respkv.repair.rebalancing.ring_changes import ABSENCE_MAX_S
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from tests.simulation.scene import Scene, both_ways
 
 NO_REPAIRS = {"sloppy-quorum": "no", "anti-entropy-interval": "0", "max-hint-window": "0", "read-repair": "off"}

@@ -11,7 +11,7 @@ import pytest
 
 from respkv.placement.ring import BOTH, COPY
 from respkv.repair.rebuilding.downtime import LOST_S
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from tests.simulation.scene import Scene, both_ways
 
 SIX = {"replication-factor": "3", "sloppy-quorum": "no", "max-downtime": "600", "tombstone-grace": "1"}

@@ -9,7 +9,7 @@ from respkv.config.shared_config import marked_nodes
 from respkv.ids import NodeId
 from respkv.placement.ring import BOTH, COPY
 from respkv.repair.rebalancing.moving import is_done
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from respkv.versions import records
 from tests.simulation.scene import Scene, both_ways
 

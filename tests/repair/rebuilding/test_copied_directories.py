@@ -3,7 +3,7 @@
 import pytest
 
 from respkv.databases import linearizable_prefix
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from respkv.simulation.process import Process
 from respkv.storage.small_files import COPIED_NAME
 from tests.simulation.scene import Scene

@@ -9,7 +9,7 @@ import pytest
 from respkv.cluster import published
 from respkv.config.shared_config import marked_nodes
 from respkv.placement.ring import BOTH
-from respkv.simulation.copies import held_record
+from respkv.simulation.checks.copies import held_record
 from tests.simulation.scene import Scene, both_ways
 
 LOW = {"min-downtime": "6", "max-dead-keys-size": "20kb", "tombstone-grace": "1", "ring-size": "16"}

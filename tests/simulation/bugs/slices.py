@@ -8,7 +8,7 @@ from respkv.commands.sorted_sets import slices
 from respkv.datatypes.types.ranking import Ranking
 from respkv.node.clients.session import Session
 from respkv.simulation.features import Feature
-from respkv.simulation.mixed_scenario import SLICED
+from respkv.simulation.mixed.mixed_scenario import SLICED
 from tests.simulation.bug import Patch, bug
 
 slices_bug = partial(bug, features=[Feature.LARGE_COLLECTIONS], slice_members=1, sliced=SLICED)
