@@ -63,6 +63,19 @@ def test_a_mix_that_its_leader_cuts_short_goes_on_after_the_client_has_left(end)
 
 
 @pytest.mark.parametrize("end", [half_close, reset])
+def test_a_client_that_gives_up_while_its_mix_is_at_the_leader_loses_nothing(end):
+    lab, page = Lab(), "x" * 300_000
+    lab.ask(lab.near, f"SET {{t}}page {page}")
+    client = lab.begin(lab.near, *pairs(20))
+    lab.pause_leader()
+    lab.scene.run(0.15)
+    end(client)
+    lab.scene.wait_until(lambda: not client.is_open, step_s=0.05)
+    assert written(lab, 20) == [1] * 20
+    assert client.replies[1:] == [page.encode(), b"OK"] * 20
+
+
+@pytest.mark.parametrize("end", [half_close, reset])
 @pytest.mark.parametrize("first", [pairs(10), ["INCR {t}seen0", "INFO server"]], ids=["mix", "single"])
 def test_nothing_begins_behind_a_failed_command_of_a_client_that_has_given_up(end, first):
     """Those commands are as late as the failed one, and could undo what the client has written since."""
