@@ -65,7 +65,7 @@ def test_a_mix_that_its_leader_cuts_short_goes_on_after_the_client_has_left(end)
 @pytest.mark.parametrize("end", [half_close, reset])
 def test_a_client_that_gives_up_while_its_mix_is_at_the_leader_loses_nothing(end):
     lab, page = Lab(), "x" * 300_000
-    lab.ask(lab.near, f"SET {{t}}page {page}")
+    lab.ask(lab.near, f"SET {{t}}page {page}", "INCR {t}n")  # After this RPC, the leader has no doubt about the link.
     client = lab.begin(lab.near, *pairs(20))
     lab.pause_leader()
     lab.scene.run(0.15)
@@ -86,6 +86,7 @@ def test_nothing_begins_behind_a_failed_command_of_a_client_that_has_given_up(en
     end(client)
     lab.scene.wait_until(lambda: not client.is_open, step_s=0.05)
     assert written(lab, 11) == [0] * 11
+    assert str(client.replies[1]).startswith("TIMEOUT")
     assert any("dropping the remaining commands" in text for _, text in lab.scene.world.trace.lines)
 
 

@@ -8,7 +8,7 @@ Rule 1: A mix is a barrier. It begins when no command of its connection is pendi
 Rule 2: A command that its leader has certainly not run goes back to the backlog, and takes the plain way from there. So
 a leader that refuses a mix, or has an earlier release, causes no error.
 Rule 3: If a leader may have run its job, the SETs get that error. The GETs go back to the backlog too, unless a later
-SET of the mix writes their key.
+SET of the mix writes their key. After a timeout nothing goes back if the client has given up: all get the error.
 Rule 4: A mix does not end with a SET. A WAIT may follow, and only the plain way counts the replicas of a write.
 """
 
@@ -26,6 +26,7 @@ from respkv.engine.spec import Command
 from respkv.engine.table import COMMANDS, INTERNAL
 from respkv.leader.internal_names import MIX, MIX_READS
 from respkv.node.clients.dispatch import Dispatcher
+from respkv.node.clients.failures import find_failure
 from respkv.node.clients.shortcuts import Permissions
 from respkv.resp.numbers import digits
 from respkv.resp.replies import blobs_in
@@ -66,8 +67,8 @@ class Mix:
         self.commands: list[list[bytes]] = []
         self.replies: list[bytes] = []
         """One for each command. It is empty if the command has yet to run."""
-        self.errors = b""
-        """The errors with which leaders have replied to whole jobs."""
+        self.has_failed = False
+        """Whether a leader has replied with an error to a whole job."""
         self._entries: list[Command] = []
         self._lines: list[list[bytes]] = []
         """The commands with the stored names of their keys."""
@@ -127,6 +128,9 @@ class Mix:
         if not reply.startswith(b"-"):
             for place, each in zip(places, blobs_in(reply), strict=False):
                 self.replies[place] = each
+        elif self._client.has_given_up and find_failure(reply) >= 0:
+            for place in places:
+                self.replies[place] = reply
         elif reply != NOT_KNOWN and not denies_effect(reply):
             written: set[bytes] = set()
             for place in reversed(places):
@@ -134,8 +138,7 @@ class Mix:
                     written.add(self._lines[place][1])
                 if self._lines[place][1] in written:
                     self.replies[place] = reply
-        if reply.startswith(b"-"):
-            self.errors += reply
+        self.has_failed = self.has_failed or reply.startswith(b"-")
         self._jobs_left -= 1
         if not self._jobs_left:
             self._count()
