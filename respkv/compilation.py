@@ -73,7 +73,8 @@ _HOT_BY_PACKAGE: Final = {
     "linearizable": "kept_replies waiting_nodes leadership majority_read",
     "leader": "host reservations script_cache jobs summaries batching runner executor notifications takeovers "
     "internal_names wait_list offers blocked waking",
-    "engine": "spec modes client context retries forwarding catching_up table uses effects monitor pause",
+    "engine": "spec modes connection_state client context retries forwarding catching_up table uses effects "
+    "monitor pause",
     "engine.plans": "own_copies cross_partition probes blocking pops script_thread script transaction",
     "commands": "hashes hash_fields lists sets internal pops transactions",
     "commands.documents": "drafts basic",
@@ -83,7 +84,7 @@ _HOT_BY_PACKAGE: Final = {
     "commands.sorted_sets": "basic ranges geo geo_searches",
     "commands.streams": "basic reads changes",
     "commands.strings": "counters basic mixes",
-    "node.clients": "scopes script_pipelines schedule offered redirects command_stats shortcuts session transaction "
+    "node.clients": "order script_pipelines schedule offered redirects command_stats shortcuts session transaction "
     "dispatch mixes transaction_pipelines admission gaps client_writes",
     "node.membership": "topology clock_watch probation",
     "node.peers": "sifting late_calls lost_answers rpc_server frame_handlers",

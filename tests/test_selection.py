@@ -20,7 +20,7 @@ from tools.selection import ROOT, measured_guards, patched_files, scenes, select
         ("respkv/moments", "tests/moments/test_taking.py"),
         ("respkv/leader/executor.py", "tests/cluster/test_failover.py"),
         ("respkv/node/upkeep/change_collector.py", "tests/simulation/test_change_streams.py"),
-        ("respkv/node/clients/scopes.py", "tests/node/test_pipeline_order.py"),
+        ("respkv/node/clients/order.py", "tests/node/test_pipeline_order.py"),
         ("respkv/node/clients/session.py", "tests/node/test_pipeline_order.py"),
         ("respkv/node/clients/session.py", "tests/node/test_mixes.py"),
         ("respkv/node/clients/session.py", "tests/node/test_gaps.py"),

@@ -31,17 +31,10 @@ ReplySlot = list[Any]
 """[None], then [encoded reply]."""
 
 
-READS: Final = "reads"
-BLIND_WRITES: Final = "writes without reading"
-ONE_COMMAND: Final = "one command"
-"""What uses a key while its commands are not answered (see `ReplyQueue.busy`). Further commands wait after ONE_COMMAND,
-whatever they are."""
-
-
 class ReplyQueue:
     """A client connection, as the coordinator sees it."""
 
-    __slots__ = ("busy", "has_ordered_gets", "last", "last_led", "nil", "pending")
+    __slots__ = ("last", "last_led", "nil", "pending")
 
     def __init__(self, nil: bytes) -> None:
         """`nil` is the reply for missing keys."""
@@ -52,11 +45,10 @@ class ReplyQueue:
         self.last_led: int | None = None
         """The partition of the last command that a leader has run. Its database decides how many copies there are."""
         self.pending: deque[ReplySlot] = deque()
-        self.busy: dict[bytes, str] = {}
-        """What uses each key of the pending commands: READS, BLIND_WRITES, ONE_COMMAND, or the id of the leader that
-        runs them in order. A scope (see `databases.scope_of`) has an entry too."""
-        self.has_ordered_gets = False
-        """Whether several pending GETs have one scope."""
+
+    def has_ordered_gets(self) -> bool:
+        """Return whether several pending GETs have one scope (see `databases.scope_of`)."""
+        return False
 
     def drain(self) -> None:
         """Send the replies that are known now, in the order of the commands."""

@@ -193,7 +193,7 @@ class Operation:
                 self.client.last = batches
 
     def _write(self, gathering: _Gathering, pairs: list[tuple[bytes, bytes]]) -> None:
-        if self.client is not None and self.client.is_stale:
+        if self.client is not None and not self.client.state.may_finish_commands:
             # It has waited for the disk. Restamping would let it win over what its client has written since.
             gathering.failed(QuorumTimeoutError("the write has waited for too long", outcome=Outcome.NOTHING_DONE))
             return

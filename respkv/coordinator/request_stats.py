@@ -129,7 +129,7 @@ class RequestStats:
             reply_slot[0] = conn.nil if reply == NULL_2 else reply
             conn.drain()
 
-        self.lead([b"GET", key], None, on_reply, 2, follows=conn.has_ordered_gets and bool(scope_of(key)))
+        self.lead([b"GET", key], None, on_reply, 2, follows=conn.has_ordered_gets() and bool(scope_of(key)))
 
     def reply(self, record: bytes, conn: ReplyQueue) -> bytes:
         """Return the reply to a plain GET, and count a hit or a miss."""

@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.batches import BLIND_WRITES, EnteringBatch, FallbackWrite, ReplyQueue, WriteBatch, Writing
+from respkv.coordinator.batches import EnteringBatch, FallbackWrite, ReplyQueue, WriteBatch, Writing
 from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.coordinator.fallbacks import Fallbacks, TakeIn
 from respkv.coordinator.late_repairs import LateRepairs
@@ -185,7 +185,6 @@ class Writes:
         conn.last = batch
         if batch.instant:
             return OK
-        conn.busy[key] = BLIND_WRITES
         conn.pending.append(batch.reply_slot)
         conns = batch.conns
         if not conns or conns[-1] is not conn:

@@ -6,6 +6,7 @@
 `context`        is what a handler is given: its request, and parts of the node.
 `process_facts`  is the part of it that only the process around the node knows.
 `client`         is a connection, as commands see it; `pause` holds back its commands.
+`connection_state`  knows how far a connection has ended, and what that still allows.
 `modes`          says which kind of Redis server the node is on each of its ports.
 `read_contexts`  remembers what a connection has read of keys that keep siblings.
 `users`          has the rules of users, `acl_file` reads them from files, and `acl` refuses what they may not do.

@@ -427,11 +427,11 @@ class CommandJob(Job):
             self.seen = client.contexts.get(keys[0], now=now)
 
     def has_client_left(self) -> bool:
-        return self._client is not None and self._client.has_left
+        return self._client is not None and not self._client.state.may_take_elements
 
     def is_stale(self, *, is_delayed: bool) -> bool:
         client = self._client
-        return client is not None and (client.is_stale or (is_delayed and client.has_given_up))
+        return client is not None and not (client.state.may_retry if is_delayed else client.state.may_finish_commands)
 
     def connection_id(self) -> int:
         return 0 if self._client is None else self._client.id

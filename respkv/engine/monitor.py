@@ -44,7 +44,7 @@ def line_of(words: list[bytes], *, database: int, source: bytes, wall_ms: int) -
 
 def show_line(context: Context, line: bytes) -> None:
     """Send a line of `line_of` to the monitors whose users may see its database."""
-    monitors = [each for each in context.monitors if not each.closing]
+    monitors = [each for each in context.monitors if each.state.may_begin_commands]
     if context.subscriptions.checks_users:
         database = int(line.split(b" ", 2)[1].removeprefix(b"["))
         monitors = [each for each in monitors if each.user.may_observe(COMMANDS["MONITOR"], database)]

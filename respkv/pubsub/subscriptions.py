@@ -55,7 +55,7 @@ class Subscriber(Protocol):
     """What it has subscribed to."""
     shard_channels_count: int
     """How many of these are shard channels."""
-    held: HeldReplies | None
+    replies_awaiting_subscription: HeldReplies | None
     """The replies that wait until other nodes know of its subscriptions."""
 
     @property
@@ -83,11 +83,11 @@ class Announcement:
     def hold(self, client: Subscriber) -> None:
         """Hold back the replies of a client until the changes are known."""
         assert not self.is_known, "rule 1: a client waits for an announcement that has its change"
-        if client.held is None:
-            client.held = HeldReplies(self)
-        elif client.held.announcement is self:
+        if client.replies_awaiting_subscription is None:
+            client.replies_awaiting_subscription = HeldReplies(self)
+        elif client.replies_awaiting_subscription.announcement is self:
             return
-        client.held.announcement = self
+        client.replies_awaiting_subscription.announcement = self
         self._waiting.append(client)
 
     def sent(self, count: int) -> None:

@@ -132,8 +132,8 @@ def test_a_pipeline_that_never_drains_keeps_no_finished_removals() -> None:
     client = client_at(world, "other")
     session = world.nodes[client.index].clients[client.client_id]
     client.post(*[f"ZREMRANGEBYRANK {{k}}{number} 0 1" for number in range(600)])
-    assert world.run_until(lambda: session._removals)
-    assert not world.run_until(lambda: len(session._removals) > len(session.pending), within_s=0.2)
+    assert world.run_until(lambda: session.order._removals)
+    assert not world.run_until(lambda: len(session.order._removals) > len(session.pending), within_s=0.2)
     assert client.replies(600) == b":0\r\n" * 600
 
 

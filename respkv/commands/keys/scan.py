@@ -245,7 +245,7 @@ def _flush_keys(request: Request, databases: Sequence[int]) -> Steps:
 
 def _check_client(request: Request) -> None:
     """A flush gets its stamp only now. For a stale client, it would remove what it has written since."""
-    if request.connection.is_stale:
+    if not request.connection.state.may_finish_commands:
         raise QuorumTimeoutError("this node was cut off during the flush", outcome=Outcome.MAY_HAVE_TAKEN_EFFECT)
 
 

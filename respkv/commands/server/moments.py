@@ -78,8 +78,8 @@ def _end_with_client(request: Request, backup: int) -> Steps:
 
     This is not done for other clients, because they may reconnect.
     """
-    client, clients = request.connection, request.context.clients
-    yield Until(lambda: client.backup != backup or client.id not in clients, math.inf)
+    client = request.connection
+    yield Until(lambda: client.backup != backup or client.state.is_closed, math.inf)
     return (yield from _end(request, backup)) if client.backup == backup else OK
 
 

@@ -225,7 +225,7 @@ def _take_new(
     else:
         commands = {key: [WITH_KEYS, *reading.words(reading.streams)] for key in shares[0]}
         # An offer reserves the whole stream, so consumers that work off a backlog would take turns.
-        if client.has_backlog:
+        if client.last_group_read_had_entries:
             (reply,) = yield Lead([reading.words(reading.streams)], request.resp)
             if reply not in NOTHING:
                 return bytes(reply)
@@ -235,7 +235,7 @@ def _take_new(
 
     began, take = turn.now, partial(take_once, blocked, commands)
     reply = yield from take_first(request, blocked, shares, kind=STREAM, take=take, look=look, until=until)
-    client.has_backlog = reply not in NOTHING and turn.now < began + BACKLOG_S
+    client.last_group_read_had_entries = reply not in NOTHING and turn.now < began + BACKLOG_S
     return reply
 
 

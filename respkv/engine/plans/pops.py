@@ -164,7 +164,7 @@ def pop_across(request: Request, command: Command) -> Steps:
         reply = yield from pop.run(_Method.OWN_COMMAND)
     # Put back what was taken for a client that has left, unless others may have seen it gone in a linearizable read.
     is_taken = reply not in NOTHING and not reply.startswith(b"-")
-    if is_taken and request.connection.has_left and not is_linearizable(keys[0]):
+    if is_taken and not request.connection.state.may_take_elements and not is_linearizable(keys[0]):
         # This node pushes in its own name, because commands of a client that has left may be refused.
         given_back: Result[bytes] = Result()
         push = _giving_back(reply, prefix_of(keys[0]), kind=kind, is_last=is_last)

@@ -220,11 +220,9 @@ class _LongScript:
                 self._name = f"{shown_name(as_text(word), is_function=run.is_function)} of client {client.address}"
             advice = f"{'FUNCTION' if run.is_function else 'SCRIPT'} KILL ends it"
             context.turn.events.append(("warning", f"{self._name} has run for {seconds:.1f} s; {advice}"))
-        # A client that has sent QUIT still waits for the reply.
-        has_left = client.has_ended or client.has_hung_up or client.is_lost or client.id not in context.clients
-        if seconds >= ABANDONED_S and has_left:
+        if seconds >= ABANDONED_S and not client.state.may_keep_script:
             run.kill()
-            if client.is_lost:
+            if client.state.is_lost:
                 # Each script behind this one could take as long.
                 context.close_client(client.id)
             raise ClientError(ABANDONED, outcome=Outcome.NOTHING_DONE)

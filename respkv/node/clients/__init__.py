@@ -3,7 +3,7 @@
 `admission`      accepts and closes them.
 `gaps`           closes those that may have moved to another node while this one was paused or cut off.
 `session`        runs the commands of one client and sends the replies in order.
-`scopes`         has the rules that keep the order of a pipeline.
+`order`          decides which commands of a pipeline may be under way together.
 `shortcuts`      decides which commands may skip the general path.
 `schedule`       decides which sessions go on.
 `offered`        refuses the commands that the mode of a connection lacks.

@@ -128,15 +128,15 @@ class Gaps:
         gave_up = {client_id for client_id, each in hang_ups.items() if self._gave_up_in_gap(each, gap_s)}
         for client, _ in self._client_writes.running.values():
             if is_long and client.id not in clients:
-                client.is_stale = True  # It was closed before the gap, but its write could still be retried.
+                client.state.mark_stale()  # It was closed before the gap, but its write could still be retried.
         stale: list[Session] = []
         for session in clients.values():
             if session.id in gave_up or (is_long and not self._outlasts_long_gap(session)):
                 # All are marked before the first is closed, because that can start the held commands of others.
-                session.is_stale = True
+                session.state.mark_stale()
                 stale.append(session)
             elif session.id in hang_ups:
-                session.has_hung_up = True
+                session.state.hang_up()
         for session in stale:
             self._close(session, after_replies=gap_s < GAP_S)
         count = len(stale)
@@ -156,12 +156,12 @@ class Gaps:
 
     def _gave_up_in_gap(self, hang_up: turns.ClientHungUp, gap_s: float) -> bool:
         session = self._admission.clients.get(hang_up.client_id)
-        if session is not None and (session.has_hung_up or session.reply_mode == "off"):
-            return session.has_given_up
+        if session is not None and (session.state.has_hung_up or session.reply_mode == "off"):
+            return session.state.has_given_up
         return hang_up.is_exact and _has_waited(hang_up, within_s=gap_s)
 
     def _close(self, session: Session, *, after_replies: bool) -> None:
-        session.is_stale = True
+        session.state.mark_stale()
         if after_replies and session.pending and session.unblock is None:
             session.backlog.clear()
             session.begin_closing()
@@ -171,18 +171,18 @@ class Gaps:
     def on_hang_up(self, hang_up: turns.ClientHungUp) -> None:
         """Note that nothing may be popped for a client any more, and whether it has given up on its commands."""
         session = self._admission.clients.get(hang_up.client_id)
-        if session is None or session.has_hung_up:
+        if session is None or session.state.has_hung_up:
             return
-        session.has_hung_up = True
+        session.state.hang_up()
         if _awaits_reply(session) and _has_waited(hang_up, within_s=self._turn.now - session.last_active):
-            session.has_given_up = True
+            session.state.give_up()
             self.close_given_up([session])
         session.stop_waiting()
 
     def close_given_up(self, sessions: Iterable[Session]) -> None:
         """Close those of some clients that have given up, if this node is unfit (rule 5)."""
         if self._context.me in self._context.coordinator.table.unfit:
-            for session in [each for each in sessions if each.has_given_up]:
+            for session in [each for each in sessions if each.state.has_given_up]:
                 self._close(session, after_replies=False)
                 self._context.statistics.stale_closes_total += 1
 

@@ -1,7 +1,7 @@
 """Sends a *mix* to the leaders of its keys: pipelined GETs and SETs that would often have to wait for each other. Pure.
 
 On the *plain way*, the client's node sends a GET or a SET straight to the replicas. A pipeline then waits for a round
-trip wherever a scope changes between GET and SET (see `scopes`). A leader instead runs all its commands of a mix in
+trip wherever a scope changes between GET and SET (see `order`). A leader instead runs all its commands of a mix in
 order, as one job. SETEX, and a SET with an expiry, count as SETs.
 
 Rule 1: A mix is a barrier. It begins when no command of its connection is pending, and later ones wait for its end.
@@ -128,7 +128,7 @@ class Mix:
         if not reply.startswith(b"-"):
             for place, each in zip(places, blobs_in(reply), strict=False):
                 self.replies[place] = each
-        elif self._client.has_given_up and find_failure(reply) >= 0:
+        elif not self._client.state.may_retry and find_failure(reply) >= 0:
             for place in places:
                 self.replies[place] = reply
         elif reply != NOT_KNOWN and not denies_effect(reply):

@@ -29,7 +29,7 @@ def is_redirected(client: Client) -> bool:
     return (
         client.mode.redirects
         and client.takes_redirects
-        and not client.is_admitted
+        and not client.runs_inside_exec
         and not is_single_leader(client.prefix)
     )
 
@@ -82,13 +82,10 @@ def check_place(context: Context, client: Client, command: Command, words: list[
 
 
 def _continues_transaction(client: Client) -> bool:
-    """Return whether this node has accepted keys of the client's open transaction.
-
-    A WATCH that is still pending is in `busy`.
-    """
+    """Return whether this node has accepted keys of the client's open transaction, perhaps in a pending WATCH."""
     queued = client.transaction
     return queued is not None and (
-        bool(client.watched or client.busy) or any(entry.keys.of(words) for entry, words in queued)
+        bool(client.watched) or client.has_pending_keys() or any(entry.keys.of(words) for entry, words in queued)
     )
 
 

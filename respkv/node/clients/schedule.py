@@ -23,6 +23,7 @@ from respkv.coordinator.coordinator import Coordinator
 from respkv.engine.client import Client
 from respkv.engine.pause import ClientPause
 from respkv.keyspace.limits import Limits
+from respkv.node.clients.order import PipelineOrder
 from respkv.node.clients.script_pipelines import PipelinedJob
 
 LONG_BYTES_MAX: Final = 8 << 20
@@ -41,10 +42,11 @@ node's time."""
 class ScheduledClient(Client):
     """A session, as the schedule and the dispatcher see it."""
 
-    __slots__ = ("begin_by", "is_pipelining", "scripts", "sent_texts")
+    __slots__ = ("begin_by", "is_pipelining", "order", "scripts", "sent_texts")
 
     def __init__(self, client_id: int, *, address: str, local_address: str, now: float) -> None:
         super().__init__(client_id, address=address, local_address=local_address, now=now)
+        self.order = PipelineOrder()
         self.begin_by: float | None = None
         """When the backlog begins at the latest, if it waits because the node is starting. Otherwise None."""
         self.is_pipelining = False
@@ -61,6 +63,12 @@ class ScheduledClient(Client):
         A field would be a reference cycle.
         """
         return self
+
+    def has_ordered_gets(self) -> bool:
+        return self.order.has_ordered_gets
+
+    def has_pending_keys(self) -> bool:
+        return not self.order.is_empty()
 
     def resume(self) -> None:
         """Go on with the backlog."""
@@ -223,7 +231,7 @@ class ClientSchedule:
 
         Call this only while there is no room for more of them.
         """
-        if session.is_admitted or len(self._coordinator.store.get(key)) <= LONG_VALUE_BYTES:
+        if session.runs_inside_exec or len(self._coordinator.store.get(key)) <= LONG_VALUE_BYTES:
             return False
         self.long_readers[session] = None
         return True
@@ -258,7 +266,7 @@ class ClientSchedule:
         fewer nodes than others, so it waits only at the beginning of its connection.
         """
         coordinator = self._coordinator
-        if not session.is_admitted:
+        if not session.runs_inside_exec:
             if session.begin_by is None:
                 since = now if session.chosen_quorums is None else session.created
                 session.begin_by = max(since, self.founded_by) + coordinator.request_timeout_s

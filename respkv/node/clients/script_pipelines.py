@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 
 from respkv.coordinator.refusals import denies_effect
+from respkv.engine.connection_state import ConnectionState
 from respkv.engine.forwarding import NOT_KNOWN, CommandJob, Forwarding
 from respkv.engine.table import INTERNAL
 from respkv.errors import ClientError, Outcome
@@ -48,15 +49,13 @@ class PipelinedJob(CommandJob):
 class ScriptPipeline:
     """The scripts of one connection on one home."""
 
-    def __init__(
-        self, forwarding: Forwarding, jobs: list[PipelinedJob], *, turn: Turn, is_wanted: Callable[[], bool]
-    ) -> None:
-        """`is_wanted` tells whether the scripts should still run."""
+    def __init__(self, forwarding: Forwarding, jobs: list[PipelinedJob], *, turn: Turn, state: ConnectionState) -> None:
+        """Once `state` is closed, no further script is sent. That of a transaction never is."""
         self._forwarding = forwarding
         self._turn = turn
         self._jobs = deque(jobs)
         """The scripts that have not been sent, or have to be sent again."""
-        self._is_wanted = is_wanted
+        self._state = state
         self._count_max = TOGETHER_MAX
         """How many scripts to send next. It adapts to how many the leader last ran, so that few are sent in vain."""
         self._is_under_way = False
@@ -79,7 +78,7 @@ class ScriptPipeline:
         self._is_sending = False
 
     def _go_on(self) -> None:
-        while self._jobs and not self._is_wanted():
+        while self._jobs and self._state.is_closed:
             self._jobs.popleft().fail(_GONE)
         self.send()
 

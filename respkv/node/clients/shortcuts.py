@@ -27,6 +27,7 @@ from respkv.engine.users import User
 from respkv.ids import NodeId
 from respkv.keyspace.heat import Heat
 from respkv.keyspace.room import DatabaseLimits
+from respkv.node.clients.order import READS, Way, in_batch_of_reads
 from respkv.node.clients.redirects import is_cut_off
 
 RELEASES_LOOK_S: Final = 1.0
@@ -41,7 +42,8 @@ def is_usual(client: Client) -> bool:
         and client.chosen_quorums is None
         and client.tracking is None
         and client.reply_mode == "on"
-        and not (client.readonly or client.no_touch or client.closing or client.is_only_subscriber)
+        and client.state.may_begin_commands
+        and not (client.readonly or client.no_touch or client.is_only_subscriber)
         and not is_linearizable(client.prefix)
     )
 
@@ -103,7 +105,7 @@ class Shortcuts:
         self.closed: frozenset[int] = frozenset()
         """The databases that refuse writes in this turn, because their consistency changes."""
         self._is_paused = False
-        self._reads_sequence, self._reads_name = -1, ""
+        self._reads_sequence, self._reads_way = -1, READS
         self._old_leaders: frozenset[NodeId] = frozenset()
         """The leaders whose release would lose the event of an expired key that a blind write replaces."""
         self._table: RouteTable | None = None
@@ -122,12 +124,12 @@ class Shortcuts:
             is_overloaded or context.monitors or context.logs_all() or (self._is_paused and context.pause.is_for_all)
         )
 
-    def open_reads(self) -> str:
-        """Return a name for the GETs that have not been sent yet. Those of one scope are in the same batch."""
+    def open_reads(self) -> Way:
+        """Return the way of the GETs that have not been sent yet. Those of one scope are in the same batch."""
         sequence = self._coordinator.turn.sequence
         if sequence != self._reads_sequence:
-            self._reads_sequence, self._reads_name = sequence, f"reads after {sequence}"
-        return self._reads_name
+            self._reads_sequence, self._reads_way = sequence, in_batch_of_reads(sequence)
+        return self._reads_way
 
     def count_key(self, key: bytes, *, is_write: bool) -> None:
         """Count a read or a blind write on the plain way, for eviction and for RESPKV HOT."""

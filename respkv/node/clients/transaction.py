@@ -23,7 +23,7 @@ from respkv.transport.bounds import bytes_in
 class Transaction(Session):
     """The commands of one EXEC, which run in the name of a client."""
 
-    is_admitted = True
+    runs_inside_exec = True
     __slots__ = ("_client", "_is_done", "_left_bytes", "_not_begun", "_on_done", "_replies")
 
     def __init__(self, dispatcher: Dispatcher, client: Client, count: int, *, on_done: Callable[[bytes], None]) -> None:
@@ -70,7 +70,7 @@ class Transaction(Session):
                 and (command := find_with_subcommand(words)) is not None
                 and "readonly" in command.flags
             )
-            if self.subject.is_stale:
+            if not self.subject.state.may_finish_commands:
                 self.reply(SILENT_LEADER.reply())
             elif not is_skipped and not super().run([words]):
                 break

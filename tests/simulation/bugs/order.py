@@ -1,16 +1,15 @@
-"""Planted bugs in the order of a pipeline: one or more for each rule of `respkv.node.clients.scopes`."""
+"""Planted bugs in the order of a pipeline: one or more for each rule of `respkv.node.clients.order`."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from respkv.coordinator.batches import READS
 from respkv.coordinator.reads import Reads
 from respkv.engine.spec import Command
 from respkv.leader import blocked
 from respkv.node.clients.dispatch import Dispatcher
 from respkv.node.clients.mixes import Mix
-from respkv.node.clients.scopes import Scopes
+from respkv.node.clients.order import READS, Scopes, Way
 from respkv.node.clients.session import Session
 from respkv.node.clients.shortcuts import Shortcuts
 from tests.simulation.bug import Patch, bug
@@ -53,13 +52,13 @@ def held_command_overtaken() -> list[Patch]:
 @bug("read overtakes WATCH")
 def read_overtakes_watch() -> list[Patch]:
     """WATCH counts as a read, so later reads of its key do not wait for it."""
-    holders_of = Dispatcher.holders_of
+    ways_of = Dispatcher.ways_of
 
-    def as_read(self: Dispatcher, command: Command, *others: Any) -> dict[bytes, str]:
-        users = holders_of(self, command, *others)
-        return dict.fromkeys(users, READS) if command.shown_name == "watch" else users
+    def as_read(self: Dispatcher, command: Command, *others: Any) -> dict[bytes, Way]:
+        ways = ways_of(self, command, *others)
+        return dict.fromkeys(ways, READS) if command.shown_name == "watch" else ways
 
-    return [(Dispatcher, "holders_of", as_read)]
+    return [(Dispatcher, "ways_of", as_read)]
 
 
 # --- A connection ends.
@@ -71,7 +70,7 @@ def rest_of_a_mix_is_skipped() -> list[Patch]:
     end_mix = Session._end_mix
 
     def skipping(self: Session, mix: Mix) -> None:
-        if self.has_left and b"" in mix.replies:
+        if self.state.has_hung_up and b"" in mix.replies:
             del mix.replies[mix.replies.index(b"") :]
         end_mix(self, mix)
 

@@ -84,7 +84,7 @@ def stale_transaction_goes_on() -> list[Patch]:
     run = Transaction.run
 
     def run_as_if_fresh(self, commands):
-        self.subject.is_stale = False
+        self.subject.state.may_finish_commands = self.subject.state.may_retry = True
         return run(self, commands)
 
     return [(Transaction, "run", run_as_if_fresh)]
