@@ -122,8 +122,7 @@ class Job:
         self.seen: bytes | None = None
         """For a key that keeps siblings: the causal context that the client has read, and that this write replaces."""
         self.write_by = math.inf
-        """The deadline. From then on the command must do nothing, because its client may have been told that it timed
-        out."""
+        """From then on the command must do nothing, because its client may have been told that it timed out."""
         self.held_since = 0.0
         """When the job began to wait for a leader that is suspected to be down."""
         self.retried_since = 0.0
