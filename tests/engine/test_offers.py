@@ -9,7 +9,6 @@ from string import ascii_lowercase
 
 import pytest
 
-from respkv.engine.client import WAIT_ENDED
 from respkv.leader.jobs import Job
 from respkv.leader.offers import OFFERS_MAX, REPEAT_S, Offers
 from respkv.leader.runner import CommandRunner
@@ -151,7 +150,7 @@ def test_the_element_of_a_client_that_has_gone_is_not_skipped() -> None:
     assert queues.offers_count() == 2
     queues.world.arrive(1, turns.ClientEnded(gone.client_id))
     assert elements(workers) == [0, 1]
-    assert gone.take() == WAIT_ENDED
+    assert (gone.take(), gone.is_closed) == (b"", True)
     queues.assert_at_rest()
 
 
@@ -290,7 +289,8 @@ def test_a_client_that_stops_waiting_during_its_probe_takes_nothing(*, is_gone: 
         queues.world.arrive(1, turns.ClientEnded(client.client_id))
     else:
         assert admin.ask(f"CLIENT UNBLOCK {client.client_id}") == b":1\r\n"
-    assert client.replies(1) == (WAIT_ENDED if is_gone else b"*-1\r\n")
+    queues.world.run(0.5)
+    assert (client.take(), client.is_closed) == (b"" if is_gone else b"*-1\r\n", is_gone)
     assert queues.producer.ask(f"LLEN {queues.high}") == b":1\r\n"
 
 

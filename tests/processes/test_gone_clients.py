@@ -10,7 +10,6 @@ from functools import partial
 
 import pytest
 
-from respkv.engine.client import WAIT_ENDED
 from respkv.server.clients import unacknowledged_bytes
 from tools.cluster.harness import running_cluster, wait_until
 from tools.cluster.wire import packed
@@ -49,9 +48,9 @@ def test_a_half_closed_client_gets_what_is_popped_for_it(nodes, database):
         assert half_closed(node, database, "LPOP k") == b"$1\r\na\r\n"
         # The wait may end before it has looked at the list, but then it leaves the element.
         outcome = half_closed(node, database, "BLPOP k 0"), ask(node, database, "LPOP", "k")
-        assert outcome in {(packed("k", "b"), None), (WAIT_ENDED, b"b")}
-        assert half_closed(node, database, "BLPOP k 0") == WAIT_ENDED
-        return outcome[0] != WAIT_ENDED
+        assert outcome in {(packed("k", "b"), None), (b"", b"b")}
+        assert half_closed(node, database, "BLPOP k 0") == b""
+        return outcome[0] != b""
 
     for node in nodes.nodes:
         if not pops_at_once(node) and database == LINEARIZABLE:
