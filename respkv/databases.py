@@ -1,17 +1,17 @@
 """The names under which the keys of databases are stored. Pure.
 
-The keys of a database are either *spread* over the ring by their slots, or *together*: they have the same replicas and
-the same leader. Only database 0 can be spread, and its keys are stored as clients name them. A key of a database that
-is together is stored behind a prefix: `PREFIX_START`, and the number of the database. That byte also
-tells the keys of a linearizable database, and its two hidden records (see `consensus.ballots`).
+A *distributed* database divides its keys over the ring by their slots. In a *single-leader* database, all keys have the
+same replicas and the same leader. Only database 0 can be distributed, and its keys are then stored as clients name
+them. A key of a single-leader database is stored behind a prefix: `PREFIX_START`, and the number of the database. That
+byte also tells the keys of a linearizable database, and its two hidden records (see `consensus.ballots`).
 
-A *group* is what one leader orders, and one majority decides: a linearizable database that is together, or a *shard* of
-the spread database while that is linearizable. A database has its own number as a group, and shard I has DATABASES + I.
-The keys of all shards have the prefix `SHARDED`, and stay in the partitions of their slots.
+A *group* is what one leader orders, and one majority decides: a linearizable single-leader database, or a *shard* of
+the distributed database while that is linearizable. A database has its own number as a group, and shard I has
+DATABASES + I. The keys of all shards have the prefix `SHARDED`, and stay in the partitions of their slots.
 
 Rule 1: Sessions and scripts add the prefix once, after the check of permissions. All code behind them sees stored
 names, and calls `shown` for each one that it gives to a client.
-Rule 2: A key of the spread database that begins with `PREFIX_START` is escaped, so that it reaches no other database.
+Rule 2: A key of the distributed database that begins with `PREFIX_START` is escaped, so it reaches no other database.
 """
 
 from __future__ import annotations
@@ -30,20 +30,20 @@ PREFIX_BYTES: Final = 9
 _LINEARIZABLE: Final = 0x10
 HIDDEN: Final = 0x20
 """`_LINEARIZABLE` or `HIDDEN` is added to the number of a database or a group, to form the last byte of a prefix."""
-_TOGETHER_END: Final = HIDDEN + DATABASES
+_SINGLE_LEADER_END: Final = HIDDEN + DATABASES
 SHARDED_NUMBER: Final = HIDDEN + GROUPS
 ESCAPED: Final = 0xFF
 """Stands in the place of the number in an escaped key."""
-SPREAD: Final = b""
-"""The prefix of the spread database."""
+DISTRIBUTED: Final = b""
+"""The prefix of the distributed database."""
 SHARDED: Final = PREFIX_START + bytes((SHARDED_NUMBER,))
-"""The prefix of the spread database while it is linearizable."""
+"""The prefix of the distributed database while it is linearizable."""
 _ESCAPE: Final = PREFIX_START + bytes((ESCAPED,))
 
 
 def prefix_for(database: int, *, is_distributed: bool) -> bytes:
     """Return the prefix of a database. `is_distributed` tells how the cluster keeps database 0."""
-    return SPREAD if is_distributed and not database else PREFIX_START + bytes((database,))
+    return DISTRIBUTED if is_distributed and not database else PREFIX_START + bytes((database,))
 
 
 def is_shard(group: int) -> bool:
@@ -96,8 +96,8 @@ def begins_with_any(name: bytes, prefixes: list[bytes]) -> bool:
 
 
 def is_single_leader(key: bytes) -> bool:
-    """Return whether a stored key belongs to a database that is together."""
-    return has_prefix(key) and len(key) >= PREFIX_BYTES and key[NUMBER_AT] < _TOGETHER_END
+    """Return whether a stored key belongs to a single-leader database."""
+    return has_prefix(key) and len(key) >= PREFIX_BYTES and key[NUMBER_AT] < _SINGLE_LEADER_END
 
 
 def is_linearizable(key: bytes) -> bool:
@@ -106,7 +106,7 @@ def is_linearizable(key: bytes) -> bool:
 
 
 def is_sharded(key: bytes) -> bool:
-    """Return whether a stored key, or a prefix, belongs to the spread database while it is linearizable."""
+    """Return whether a stored key, or a prefix, belongs to the distributed database while it is linearizable."""
     return has_prefix(key) and len(key) >= PREFIX_BYTES and key[NUMBER_AT] == SHARDED_NUMBER
 
 
@@ -118,14 +118,14 @@ def is_hidden(key: bytes) -> bool:
 def prefix_of(key: bytes) -> bytes:
     """Return the prefix of the database of a stored key. A prefix is also the stored name of the empty key."""
     if not has_prefix(key) or len(key) < PREFIX_BYTES or key[NUMBER_AT] > SHARDED_NUMBER:
-        return SPREAD
-    return key[:PREFIX_BYTES] if key[NUMBER_AT] < _TOGETHER_END else SHARDED
+        return DISTRIBUTED
+    return key[:PREFIX_BYTES] if key[NUMBER_AT] < _SINGLE_LEADER_END else SHARDED
 
 
 def scope_of(key: bytes) -> bytes:
     """Return a name for the keys whose commands keep their order in a pipeline: the database, or the hash tag.
 
-    It is empty for a key of the spread database that has no tag.
+    It is empty for a key of the distributed database that has no tag.
     """
     if is_single_leader(key):
         return key[:PREFIX_BYTES]

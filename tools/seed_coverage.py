@@ -24,8 +24,8 @@ OF_SECTIONS: Final = {
 WITH_SHARDS: Final = (
     {Feature.MAXMEMORY, Feature.LARGE_COLLECTIONS, Feature.FIELD_EXPIRY, Feature.LONG_SCRIPTS, Feature.NOTIFICATIONS},
     {Feature.INDEXES, Feature.DOCUMENTS, Feature.FILTERS, Feature.BACKUPS},
-    {Feature.REGIONS, Feature.TOGETHER, Feature.LINEARIZABLE, Feature.EVICTION, Feature.CHANGE_STREAMS},
-    {Feature.KIND_CHANGE, Feature.SPREAD},
+    {Feature.REGIONS, Feature.SINGLE_LEADER, Feature.LINEARIZABLE, Feature.EVICTION, Feature.CHANGE_STREAMS},
+    {Feature.KIND_CHANGE, Feature.DISTRIBUTED},
     {Feature.MEMBERS, Feature.FACTOR, Feature.GRAY},
     {Feature.ABSENCE, Feature.COPIES, Feature.EDITS},
 )

@@ -93,10 +93,10 @@ BULK_LOAD = (
 """Commands on whole collections, in the same notation."""
 ROUNDS = 18
 SEEDS = (
-    (Feature.SPREAD, Feature.REGIONS),
-    (Feature.SPREAD, Feature.LINEARIZABLE, Feature.BACKUPS),
-    (Feature.SPREAD, Feature.TOGETHER, Feature.LARGE_COLLECTIONS, Feature.MAXMEMORY),
-    (Feature.SPREAD, Feature.EVICTION, Feature.NOTIFICATIONS, Feature.FIELD_EXPIRY),
+    (Feature.DISTRIBUTED, Feature.REGIONS),
+    (Feature.DISTRIBUTED, Feature.LINEARIZABLE, Feature.BACKUPS),
+    (Feature.DISTRIBUTED, Feature.SINGLE_LEADER, Feature.LARGE_COLLECTIONS, Feature.MAXMEMORY),
+    (Feature.DISTRIBUTED, Feature.EVICTION, Feature.NOTIFICATIONS, Feature.FIELD_EXPIRY),
 )
 """The features of each seed. Seeds reach what commands alone do not: repair, disks and faults."""
 STOCK = 300

@@ -391,7 +391,7 @@ def status_of(client: Any) -> Status:
 
 
 def part_of_data(plan: Plan, *, partitions: int, databases: list[int]) -> str:
-    """Name some spread partitions and whole databases, or return an empty string if there are none."""
+    """Name some distributed partitions and whole databases, or return an empty string if there are none."""
     parts = [f"{show_share(partitions / plan.partitions)} of database 0"] if partitions and plan.is_distributed else []
     return " and ".join(parts + ([show_databases(databases)] if databases else []))
 

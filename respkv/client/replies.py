@@ -52,7 +52,7 @@ def service_of(client: Any) -> dict[str, str]:
 
     status = json.loads(client.execute_command("RESPKV", "STATUS"))
     served = status["cluster"].get("databases_with_quorum", 0)
-    # A spread database 0 is not among those that are counted.
+    # A distributed database 0 is not among those that are counted.
     count = DATABASES - status["cluster"].get("is_spread", False)
     return {
         "cluster_state": "ok" if served == count else "fail",

@@ -290,7 +290,7 @@ class SizeDetails(NamedTuple):
     """As in INFO keyspace: how many of the keys expire, and how many are hashes with fields that expire."""
     led_keys: int
     led_partitions: int
-    """The keys of the spread partitions that the node leads, and the number of these partitions."""
+    """The keys of the distributed partitions that the node leads, and the number of these partitions."""
 
 
 def encode_size(*, keys: int, size_bytes: int, details: SizeDetails) -> str:

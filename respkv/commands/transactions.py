@@ -14,10 +14,10 @@ from respkv.engine.plans.quorum_read import heading
 from respkv.engine.plans.transaction import (
     Watched,
     execute_apart,
-    execute_together,
+    execute_as_one_step,
     execute_unless_changed,
     has_write,
-    together,
+    keys_of_one_step,
     watched_in,
     with_stored_names,
 )
@@ -75,7 +75,7 @@ def exec_(request: Request) -> bytes | Steps:
         for entry, words in named:
             tracking.follow(client, entry.keys.of(words), reads=entry.is_tracked, writes=entry.is_write)
         tracking.end_exception(client)
-    keys = together(request.context, client.prefix, named, watched)
+    keys = keys_of_one_step(request.context, client.prefix, named, watched)
     if not keys and any(prefix_of(key) != request.context.prefix_for(database_of(key)) for key in watched):
         return null_array(request.resp)  # The consistency has changed since WATCH, and with it the key's stored name.
     if not keys and (any(map(is_sharded, watched)) or _uses_shards(request.context, client.prefix, named)):
@@ -88,7 +88,7 @@ def exec_(request: Request) -> bytes | Steps:
         if request.context.monitors:
             for entry, words in queued:
                 show(request.context, client, entry, words)
-        return _or_apart(execute_together(request, named, watched, keys), request, queued, watched)
+        return _or_apart(execute_as_one_step(request, named, watched, keys), request, queued, watched)
     return _apart(request, queued, watched) if queued or watched else EMPTY_ARRAY
 
 

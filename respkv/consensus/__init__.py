@@ -1,6 +1,6 @@
 """Deciding the writes of linearizable databases, by Paxos. Pure.
 
-A *group* is what one leader orders and one majority decides: a linearizable database that is together, or a shard.
+A *group* is what one leader orders and one majority decides: a linearizable single-leader database, or a shard.
 
 A store only ever holds decided writes. Those of a group belong to one order, so merging copies is always right, and
 read repair, anti-entropy and copying treat these databases like all others.

@@ -55,7 +55,7 @@ class PortMode:
         self.closes_after_failure = False
         """Whether it closes the connection after such a reply."""
         self.divides_keys = False
-        """Whether commands on all keys of the spread database cover only the slots of this node."""
+        """Whether commands on all keys of the distributed database cover only the slots of this node."""
         self.divides_subscribers = False
         """Whether PUBSUB and PUBLISH count only this node's share of the subscribers."""
         self.for_tools: PortMode | None = None
@@ -102,7 +102,7 @@ class PortModes:
             self.further[STANDALONE].closes_after_failure = is_alone
 
     def follow_settings(self, *, is_distributed: bool) -> None:
-        """Update the modes from the settings. Without a spread database there are no slots, and so no shards."""
+        """Update the modes from the settings. Without a distributed database there are no slots, and so no shards."""
         usual, shard = self.usual, self.further.get(SHARD)
         usual.name = CLUSTER if is_distributed else STANDALONE
         usual.redirects = self._settings.cluster_redirect

@@ -146,8 +146,8 @@ class Command:
     in_script: Run | None = None
     """What scripts call instead of `run`, for this command and its subcommands."""
     further_keys: Callable[[Keyspace, list[bytes]], list[bytes]] | None = None
-    """Finds the keys that it uses although its words do not name them. In the available spread database they have
-    different leaders."""
+    """Finds the keys that it uses although its words do not name them. In the available distributed database they
+    have different leaders."""
     load_script: Callable[[Keyspace, list[bytes]], None] | None = None
     """Looks up the script that it names. Raises NotReadyError if this node has to ask others for the text."""
     secrets: Callable[[list[bytes]], slice] | None = None
@@ -178,7 +178,7 @@ class Command:
     shows_values: bool = False
     """Whether the client has read the siblings of its keys afterwards, so that its next SET replaces them."""
     lists_keys: bool = False
-    """Whether it needs the names of all keys, which scripts have only in a database that is together."""
+    """Whether it needs the names of all keys, which scripts have only in a single-leader database."""
     covers_cluster: bool = False
     """Whether any node answers it for the whole cluster unless `PortMode.divides_keys` is set."""
     splits: bool = False

@@ -129,7 +129,7 @@ class ScriptNode:
     """Not empty while hot keys are counted."""
     home_of: Callable[[bytes], int]
     """Returns the same number for all keys that always have the same leader."""
-    prefix_of_spread: Callable[[], bytes]
+    prefix_of_distributed: Callable[[], bytes]
     """Returns the key prefix for a script that has no key yet. Only the distributed database runs such scripts."""
     names: KeyNames
     receivers: Callable[[int, bytes], int]

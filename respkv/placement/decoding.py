@@ -24,15 +24,16 @@ def decode_ring(data: bytes) -> Ring:
     packed = decode_packed(data)
     if not formats.BASE <= packed.format <= formats.NEWEST:
         raise msgspec.ValidationError(f"ring of format {packed.format}")
-    if packed.together_count not in ({DATABASES - 1, DATABASES} if formats.DATABASES.is_in(packed.format) else {0}):
-        raise msgspec.ValidationError(f"ring of format {packed.format} with {packed.together_count} databases")
-    count = packed.size + packed.together_count
+    possible_counts = {DATABASES - 1, DATABASES} if formats.DATABASES.is_in(packed.format) else {0}
+    if packed.single_leader_count not in possible_counts:
+        raise msgspec.ValidationError(f"ring of format {packed.format} with {packed.single_leader_count} databases")
+    count = packed.size + packed.single_leader_count
     if not RING_SIZE_MIN <= packed.size <= RING_SIZE_MAX or not 0 <= packed.moves_count <= count:
         raise msgspec.ValidationError(f"ring of {packed.size} partitions")
     moves = tuple((row[0], row[1:]) for row in unpack_rows(packed.moves, count=packed.moves_count) if row)
     sets = unpack_rows(packed.sets, count=count)
     change = packed.stage, moves, packed.is_due
-    databases = packed.together_count, packed.linearizable, packed.db0_shards
+    databases = packed.single_leader_count, packed.linearizable, packed.db0_shards
     ring = Ring(packed.epoch, packed.cluster, _members(packed), sets, *change, packed.format, *databases)
     problem = _problem(ring)
     if problem:
@@ -77,7 +78,7 @@ def _problem(ring: Ring) -> str:
         return "ring with a partition that belongs to nobody in it"
     if any(len(set(replicas)) != len(replicas) or bool(replicas) != bool(ring.epoch) for replicas in different):
         return "ring with an impossible replica set"
-    possible = range(DATABASES) if ring.together_count else ()
+    possible = range(DATABASES) if ring.single_leader_count else ()
     if list(ring.linearizable) != [database for database in possible if database in ring.linearizable]:
         return "ring with a linearizable database that does not exist"
     moved = [partition for partition, _ in ring.moves]

@@ -1,7 +1,7 @@
 """The numbers of partitions, and the partition of each stored key. Pure.
 
-The partitions of the spread database come first, and each has an equal share of the slots. Then each database that is
-together has some of its own, in the order 1 to 15 and 0. They keep hash trees, scans and copies as small as those of
+The partitions of the distributed database come first, and each has an equal share of the slots. Then each single-leader
+database has some of its own, in the order 1 to 15 and 0. They keep hash trees, scans and copies as small as those of
 the ring, but are placed and led as one: see `Layout.home`. The first of them has only the hidden records of a
 linearizable database, so these are never listed, counted or flushed.
 
@@ -45,7 +45,7 @@ class Layout:
         self.ring_size = ring_size
         self._shift = partition_shift(ring_size)
         self.width: int = min(ring_size // WIDTH_SHARE, WIDTH_MAX)
-        """The number of partitions of a database that is together."""
+        """The number of partitions of a single-leader database."""
         self.shards_start: int = ring_size + DATABASES * self.width
         """The hidden partition of the first shard."""
         self.count: int = self.shards_start + (min(ring_size, SHARDS_MAX) if self.width else 0)
@@ -82,29 +82,32 @@ class Layout:
         return self.home(self.partition(key))
 
     def first(self, group: int) -> int:
-        """Return the first partition of a database that is together, or the hidden partition of a shard."""
+        """Return the first partition of a single-leader database, or the hidden partition of a shard."""
         if is_shard(group):
             return self.shards_start + (group - DATABASES) % self.ring_size
         return self.ring_size + (group - 1) % DATABASES * self.width
 
-    def together(self, database: int) -> range:
-        """Return the partitions of a database that is together."""
+    def single_leader_partitions(self, database: int) -> range:
+        """Return the partitions of a single-leader database."""
         return range(self.first(database), self.first(database) + self.width)
 
     def partitions_behind(self, prefix: bytes) -> range:
         """Return the partitions with the keys of the database with this prefix."""
-        return self.together(prefix[NUMBER_AT] % DATABASES)[1:] if is_single_leader(prefix) else range(self.ring_size)
+        if is_single_leader(prefix):
+            return self.single_leader_partitions(prefix[NUMBER_AT] % DATABASES)[1:]
+        return range(self.ring_size)
 
     def ranges_of(self, database: int) -> list[range]:
-        """Return all partitions in which a database can have keys, whether it is spread or together."""
-        return [self.together(database)[1:]] if database else [range(self.ring_size), self.together(0)[1:]]
+        """Return all partitions in which a database can have keys, whether it is distributed or single-leader."""
+        own = self.single_leader_partitions(database)[1:]
+        return [own] if database else [range(self.ring_size), own]
 
     def database(self, partition: int) -> int:
         if partition < self.ring_size or partition >= self.shards_start:
             return 0
         return ((partition - self.ring_size) // self.width + 1) % DATABASES
 
-    # --- A ring has a replica set for each spread partition and each database that is together, numbered without gaps.
+    # --- A ring has a replica set for each distributed partition and single-leader database, numbered without gaps.
 
     def set_number(self, partition: int) -> int:
         return partition if partition < self.ring_size else self.ring_size + (partition - self.ring_size) // self.width
@@ -112,4 +115,4 @@ class Layout:
     def partitions_of_set(self, number: int) -> range:
         if number < self.ring_size:
             return range(number, number + 1)
-        return self.together((number - self.ring_size + 1) % DATABASES)
+        return self.single_leader_partitions((number - self.ring_size + 1) % DATABASES)

@@ -46,7 +46,7 @@ class PackedRing(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     format: int = formats.BASE
     mark: int = 0
     """Only in a file: the newer format that the next ring may have."""
-    together_count: int = 0
+    single_leader_count: int = 0
     linearizable: tuple[int, ...] = ()
     regions: tuple[str, ...] = ()
     """The region of each member, unless all are in the default one."""

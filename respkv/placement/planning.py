@@ -5,8 +5,8 @@ The plan is deterministic: equal arguments give the same result on every node.
 
 Rule 1: a new region first gets one copy of each partition, and the others in a second change. So its data crosses the
 wide link once.
-Rule 2: databases have a plan of their own, because each may hold as much as all spread partitions. Shards are planned
-like databases.
+Rule 2: databases have a plan of their own, because each may hold as much as all distributed partitions. Shards are
+planned like databases.
 Rule 3: replicas that shared a machine needlessly before a change are only moved apart when an operator says so, because
 that can copy a third of all data. Otherwise a change keeps the machines apart.
 """

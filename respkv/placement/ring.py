@@ -11,11 +11,11 @@ A partition moves from its present replica set to the next one in stages. Each s
 
 After that, the next set is the only one.
 
-A database that is together has one replica set for all its partitions (see `layout`). These sets follow those of the
-spread partitions, and move in the same stages.
+A single-leader database has one replica set for all its partitions (see `layout`). These sets follow those of the
+distributed partitions, and move in the same stages.
 
-While the spread database is linearizable, its partitions form equal runs: the shards. Rule: all partitions of a shard
-have the same replicas in the same order, and move together. The shard's hidden partition follows its first partition.
+While the distributed database is linearizable, its partitions form equal runs: the shards. Rule: all partitions of a
+shard have the same replicas in the same order, and move together. Its hidden partition follows its first partition.
 
 With several regions, a replica set has the replicas of all of them, those of the oldest region first. Reads and writes
 use only the part in their own region: see `Ring.regional`.
@@ -104,7 +104,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     """Identifies the cluster. Nodes of different clusters do not talk to each other."""
     members: tuple[Member, ...]
     sets: tuple[ReplicaSet, ...]
-    """The replica set of each spread partition, and then of each database that is together."""
+    """The replica set of each distributed partition, and then of each single-leader database."""
     stage: int = 0
     """The stage of the change in progress: COPY, BOTH, or 0 if there is none."""
     moves: tuple[tuple[int, ReplicaSet], ...] = ()
@@ -113,24 +113,24 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     """Whether the members have changed since the partitions were last divided among them."""
     format: int = formats.BASE
     """The format of what the members store and send. It never goes down: see `cluster.upgrades`."""
-    together_count: int = 0
-    """How many databases are together: none before `formats.DATABASES`, then all but database 0, or all."""
+    single_leader_count: int = 0
+    """The number of single-leader databases: none before `formats.DATABASES`, then all but database 0, or all."""
     linearizable: tuple[int, ...] = ()
     """The databases whose writes are decided by a majority, in order."""
     db0_shards: int = SHARDS_DEFAULT
-    """Into how many shards the spread database is divided whenever it is linearizable."""
+    """Into how many shards the distributed database is divided whenever it is linearizable."""
     used_in: str = ""
     """The region of a ring that `regional` has returned. Such a ring is never sent or stored."""
 
     @property
     def size(self) -> int:
-        """The number of spread partitions."""
-        return len(self.sets) - self.together_count
+        """The number of distributed partitions."""
+        return len(self.sets) - self.single_leader_count
 
     @property
     def is_distributed(self) -> bool:
-        """Whether database 0 is spread over the ring. The first ring decides this."""
-        return self.together_count < DATABASES
+        """Whether database 0 is distributed over the ring. The first ring decides this."""
+        return self.single_leader_count < DATABASES
 
     @cached_property
     def layout(self) -> Layout:
@@ -138,12 +138,12 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def shards(self) -> int:
-        """The number of shards at present. 0 unless database 0 is spread and linearizable."""
+        """The number of shards at present. 0 unless database 0 is distributed and linearizable."""
         return self.db0_shards if self.is_distributed and 0 in self.linearizable else 0
 
     @cached_property
     def shard_width(self) -> int:
-        """How many spread partitions are placed as one."""
+        """How many distributed partitions are placed as one."""
         return self.size // self.shards if self.shards else 1
 
     @cached_property
@@ -151,7 +151,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         """The groups (see `databases`), each with its partitions. The first partition has the group's replica set."""
         layout, width = self.layout, self.shard_width
         found: dict[int, Sequence[int]] = {
-            each: layout.together(each) for each in self.linearizable if each or not self.shards
+            each: layout.single_leader_partitions(each) for each in self.linearizable if each or not self.shards
         }
         for shard in range(self.shards):
             found[DATABASES + shard] = (*range(shard * width, (shard + 1) * width), layout.first(DATABASES + shard))
@@ -170,13 +170,13 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         return self.group_of(partition) in self.deciding
 
     def for_each_partition(self, sets: Sequence[ReplicaSet]) -> tuple[ReplicaSet, ...]:
-        """Return the sets of the spread partitions, given one for each shard. Without shards, these are the same."""
+        """Return the sets of the distributed partitions, given one per shard. Without shards, these are the same."""
         return tuple(replicas for replicas in sets for _ in range(self.shard_width))
 
     @cached_property
     def partitions(self) -> Sequence[int]:
         """The partitions that have a replica set, in order."""
-        with_keys, start = range(self.size + self.together_count * self.layout.width), self.layout.shards_start
+        with_keys, start = range(self.size + self.single_leader_count * self.layout.width), self.layout.shards_start
         return (*with_keys, *range(start, start + self.shards)) if self.shards else with_keys
 
     def has_partition(self, partition: int) -> bool:
@@ -184,9 +184,9 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         return 0 <= partition < self.layout.count and self.placements[partition] is not NOWHERE
 
     @property
-    def databases_together(self) -> list[int]:
-        """The databases that are together, in the order of their replica sets."""
-        return [(place + 1) % DATABASES for place in range(self.together_count)]
+    def single_leader_databases(self) -> list[int]:
+        """The single-leader databases, in the order of their replica sets."""
+        return [(place + 1) % DATABASES for place in range(self.single_leader_count)]
 
     def partitions_of_set(self, number: int) -> Sequence[int]:
         """Return the partitions that a replica set places. The first set of a shard also places its hidden one."""
@@ -212,11 +212,11 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def replica_count(self) -> int:
         """How many replicas a partition has. After a recovery, some have fewer for a while."""
-        return max(map(len, self.spread_sets if self.has_regions and self.linearizable else self.different_sets))
+        return max(map(len, self.distributed_sets if self.has_regions and self.linearizable else self.different_sets))
 
     @cached_property
-    def spread_sets(self) -> tuple[ReplicaSet, ...]:
-        """The replica sets of the spread partitions. Unlike `sets`, they never leave a regional ring's region."""
+    def distributed_sets(self) -> tuple[ReplicaSet, ...]:
+        """The replica sets of the distributed partitions. Unlike `sets`, they never leave a regional ring's region."""
         if not (self.used_in and self.shards):
             return self.sets[: self.size]
         return self.for_each_partition(
@@ -436,9 +436,9 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         """The owner of each partition, or NOBODY if the owner is to leave."""
         owners = {
             replicas: replicas[0] if replicas and self.members[replicas[0]].weight else NOBODY
-            for replicas in set(self.spread_sets)
+            for replicas in set(self.distributed_sets)
         }
-        return [owners[replicas] for replicas in self.spread_sets]
+        return [owners[replicas] for replicas in self.distributed_sets]
 
     @cached_property
     def _staying(self) -> list[int]:
@@ -458,14 +458,14 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def owned_counts(self) -> Mapping[NodeId, int]:
-        """The number of spread partitions that each member owns."""
-        counts = Counter(replicas[0] for replicas in self.spread_sets if replicas)
+        """The number of distributed partitions that each member owns."""
+        counts = Counter(replicas[0] for replicas in self.distributed_sets if replicas)
         return {member.node: counts[place] for place, member in enumerate(self.members)}
 
     @cached_property
     def sets_of_shares(self) -> tuple[ReplicaSet, ...]:
-        """The replica sets by which reports measure shares of the ring: the spread ones, unless they are unused."""
-        return self.spread_sets if self.is_distributed else self.sets[self.size :]
+        """The replica sets by which reports measure shares of the ring: `distributed_sets`, unless they are unused."""
+        return self.distributed_sets if self.is_distributed else self.sets[self.size :]
 
     @cached_property
     def encoded(self) -> bytes:
@@ -482,7 +482,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     def _encode_with(self, *, mark: int) -> bytes:
         """Encode the fields of `PackedRing`."""
         regions = () if self.regions == (DEFAULT_REGION,) else tuple(member.region for member in self.members)
-        optional = [self.format, mark, self.together_count, self.linearizable, regions, self.db0_shards]
+        optional = [self.format, mark, self.single_leader_count, self.linearizable, regions, self.db0_shards]
         while optional and optional[-1] == OPTIONAL_DEFAULTS[len(optional) - 1]:
             optional.pop()
         moves = [(partition, *following) for partition, following in self.moves]

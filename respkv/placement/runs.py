@@ -18,7 +18,7 @@ ENDS_COMPARED = 128
 
 
 def keeps_runs(ring_size: int, format_in_use: int) -> bool:
-    """Return whether the spread partitions of a ring are dealt and moved in runs."""
+    """Return whether the distributed partitions of a ring are dealt and moved in runs."""
     return ring_size > SMALL_RING and formats.RUNS.is_in(format_in_use)
 
 

@@ -172,8 +172,8 @@ class Connection:
         if request.words[0] != b"SELECT" and database != world.scenario.emptied:
             if database or not world.scenario.shards:
                 is_linearizable = database == world.scenario.linearizable
-                kind = Feature.LINEARIZABLE if is_linearizable else Feature.TOGETHER if prefix else Feature.SPREAD
-                effects.note(kind, request.replied)
+                available = Feature.SINGLE_LEADER if prefix else Feature.DISTRIBUTED
+                effects.note(Feature.LINEARIZABLE if is_linearizable else available, request.replied)
             elif is_sharded(prefix):
                 # Operators also use database 0, but for no key.
                 effects.note(Feature.SHARDS, request.replied)

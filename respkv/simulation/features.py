@@ -9,7 +9,7 @@ Rule: a feature counts when it has an effect, not when it is drawn. Two features
 These are the effects that count:
 
 - regions: a write crosses to another region.
-- a spread database, one that is together, a linearizable one: a client gets a reply from it.
+- a distributed, a single-leader or a linearizable database: a client gets a reply from it.
 - a very low `maxmemory`: a record leaves memory, or large collections fill it, so that writes are refused.
 - eviction: a key is evicted.
 - notifications: a subscriber gets an event.
@@ -47,8 +47,8 @@ class Feature(enum.StrEnum):
     """A feature that a mixed seed can draw. The comment on each says what counts as an effect."""
 
     REGIONS = "regions"  # A write crosses to another region.
-    SPREAD = "distributed database"  # A client gets a reply from such a database. Likewise for the next two.
-    TOGETHER = "database together"
+    DISTRIBUTED = "distributed database"  # A client gets a reply from such a database. Likewise for the next two.
+    SINGLE_LEADER = "database together"  # The value keeps the old word, because `simulate.py --with` takes it.
     LINEARIZABLE = "linearizable database"
     MAXMEMORY = "maxmemory"  # A record leaves memory, or large collections fill it.
     EVICTION = "eviction"  # A key is evicted.

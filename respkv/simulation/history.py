@@ -8,7 +8,7 @@ Keys belong to families, named by their first letter, because each command promi
 `e` registers whose expiry changes
 `m` counters in a hash or a sorted set
 `b` pairs of accounts, between which scripts and transactions move amounts. Their names are like `{b1}1` and `{b1}2`,
-    or `b1:1` and `b1:2` in a database that is together
+    or `b1:1` and `b1:2` in a single-leader database
 `t` sets, `h` hashes, `z` sorted sets and `l` lists, whose elements are added once
 `f` hashes and sets like these, whose elements expire
 `g` streams with a consumer group
@@ -37,7 +37,7 @@ from typing import NamedTuple
 
 import hiredis
 
-from respkv.databases import SPREAD, database_of, prefix_of, shown, stored
+from respkv.databases import DISTRIBUTED, database_of, prefix_of, shown, stored
 
 NEVER = math.inf
 ADDING = frozenset((b"INCR", b"INCRBY", b"APPEND"))
@@ -73,7 +73,7 @@ class Request:
     node: int
     words: list[bytes]
     invoked: float
-    prefix: bytes = SPREAD
+    prefix: bytes = DISTRIBUTED
     """The key prefix of the selected database."""
     replied: float = NEVER
     reply: object = None

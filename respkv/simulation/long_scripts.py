@@ -23,7 +23,7 @@ SHORT_RATIO: Final = 0.1
 _LOOP: Final = b"for _ = 1, "
 _FORWARDING: Final = b"return redis.pcall(unpack(ARGV))"
 _AFTER_ANOTHER_KEY: Final = b"redis.call('EXISTS', ARGV[1]) return redis.pcall(unpack(ARGV, 2))"
-"""In the spread database, the version check names the first key that a script uses."""
+"""In the distributed database, the version check names the first key that a script uses."""
 
 
 def ticking_clock() -> Callable[[], float]:

@@ -96,7 +96,7 @@ class Scenario:
     linearizable: int | None = None
     """The linearizable database, if any. It has clients of its own."""
     shards: int = 0
-    """`db0-shards`, if database 0 is spread and is `linearizable` or `emptied`. It is then none of `databases`."""
+    """`db0-shards`, if database 0 is distributed and is `linearizable` or `emptied`. It is then none of `databases`."""
     strands_shard: bool = False
     """Whether one shard loses its majority at the end, to check that another one goes on."""
     emptied: int | None = None

@@ -312,7 +312,7 @@ def _with_old_format(scenario: Scenario, rng: random.Random) -> Scenario:
 
 
 def _with_no_cluster(scenario: Scenario, rng: random.Random) -> Scenario:
-    """Keep the keys of database 0 together as well."""
+    """Make database 0 a single-leader database as well."""
     return replace(scenario.configured({"cluster-enabled": "no"}), first_format=formats.NEWEST, selects_from_s=0.0)
 
 

@@ -12,7 +12,7 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from respkv.databases import SPREAD, stored
+from respkv.databases import DISTRIBUTED, stored
 from respkv.simulation.history import Request
 from respkv.simulation.scenario import Scenario
 from respkv.versions.vectors import encode_context
@@ -134,7 +134,7 @@ class Workload:
         """The IDs of the entries that consumer groups got last, by stream."""
         self._powers: Counter[bytes] = Counter()
         """How many powers of two were added, by key."""
-        self._prefix = SPREAD
+        self._prefix = DISTRIBUTED
         """The key prefix of the database for which commands are being drawn."""
         self._number = 0
         self._locks = 0
@@ -392,7 +392,7 @@ class Workload:
         return [[b"MULTI"], [b"DECRBY", one, b"%d" % amount], [b"DECRBY", other, b"%d" % -amount], [b"EXEC"]]
 
     def _accounts(self) -> tuple[bytes, bytes]:
-        """Only the spread database needs a hash tag to keep two keys together."""
+        """Only the distributed database needs a hash tag to give two keys the same home."""
         pair = (b"%b:" if self._prefix else b"{%b}") % self._key("b")
         return pair + b"1", pair + b"2"
 

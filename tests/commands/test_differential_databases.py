@@ -80,11 +80,11 @@ def compare(ours, theirs, *, seed, packets_count, is_distributed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("nodes", "spread"), [(1, "yes"), (3, "no"), (5, "yes")])
-def test_random_commands_over_several_databases_get_the_replies_of_redis(tmp_path, nodes, spread):
-    world = World(nodes, epoch_ms=time.time_ns() // 1_000_000, cluster_enabled=spread)
+@pytest.mark.parametrize(("nodes", "cluster_enabled"), [(1, "yes"), (3, "no"), (5, "yes")])
+def test_random_commands_over_several_databases_get_the_replies_of_redis(tmp_path, nodes, cluster_enabled):
+    world = World(nodes, epoch_ms=time.time_ns() // 1_000_000, cluster_enabled=cluster_enabled)
     with stock_server(tmp_path) as path, StockConnection(path) as theirs:
-        compare(world.connect(), theirs, seed=nodes, packets_count=500, is_distributed=spread == "yes")
+        compare(world.connect(), theirs, seed=nodes, packets_count=500, is_distributed=cluster_enabled == "yes")
 
 
 @pytest.mark.slow

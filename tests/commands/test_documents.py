@@ -200,7 +200,7 @@ def test_deletions_do_not_read_the_other_members_again(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("database", [0, 1, 2], ids=["spread", "together", "linearizable"])
+@pytest.mark.parametrize("database", [0, 1, 2], ids=["distributed", "single-leader", "linearizable"])
 @pytest.mark.parametrize("way", ["alone", "transaction", "script", "long script"])
 def test_all_writes_work_everywhere_keep_the_expiry_and_have_their_events(way, database):
     world = with_slow_scripts(3, notify_keyspace_events="Kd", db2_consistency="linearizable")
@@ -288,7 +288,7 @@ def test_clients_that_cache_a_document_are_told_of_each_change():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("database", [0, 1, 2], ids=["spread", "together", "linearizable"])
+@pytest.mark.parametrize("database", [0, 1, 2], ids=["distributed", "single-leader", "linearizable"])
 def test_watch_notices_each_change_and_nothing_else(database):
     world = World(3, db2_consistency="linearizable")
     watcher, writer = connect(world, database), connect(world, database, 1)

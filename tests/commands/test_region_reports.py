@@ -40,10 +40,10 @@ def test_each_region_has_its_own_shares_copies_leaders_and_keys():
         ]
         for name in ("eu", "us"):
             assert sum(node.owns_ratio for node in status.nodes if node.region == name) == pytest.approx(1)
-        spread, together, linearizable = status.databases
-        assert (spread.keys, together.keys, linearizable.keys) == (KEYS, 1, 1)
-        assert region_of[together.leader] == region != region_of[together.far_leaders[0]]
-        assert (len(together.replicas), len(linearizable.replicas), linearizable.far_leaders) == (5, 5, [])
+        distributed, single_leader, linearizable = status.databases
+        assert (distributed.keys, single_leader.keys, linearizable.keys) == (KEYS, 1, 1)
+        assert region_of[single_leader.leader] == region != region_of[single_leader.far_leaders[0]]
+        assert (len(single_leader.replicas), len(linearizable.replicas), linearizable.far_leaders) == (5, 5, [])
         assert warnings(status) == []
         for database, key in ((0, "k1"), (2, "b")):
             found = msgspec.json.decode(

@@ -46,11 +46,13 @@ def switches(listener):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("spread", ["yes", "no"])
-def test_all_nodes_name_the_leader_of_each_database(spread):
-    world = World(5, cluster_enabled=spread)
-    # The empty key is in the first partition of a spread database.
-    leaders = [world.leader_of(prefix_for(number, is_distributed=spread == "yes")) for number in range(DATABASES)]
+@pytest.mark.parametrize("cluster_enabled", ["yes", "no"])
+def test_all_nodes_name_the_leader_of_each_database(cluster_enabled):
+    world = World(5, cluster_enabled=cluster_enabled)
+    # The empty key is in the first partition of a distributed database.
+    leaders = [
+        world.leader_of(prefix_for(number, is_distributed=cluster_enabled == "yes")) for number in range(DATABASES)
+    ]
     expected = {b"db%d" % number: address_of(world, leader) for number, leader in enumerate(leaders)}
     expected[b"mymaster"] = expected[b"db0"]
     for client in map(world.connect, range(5)):
@@ -70,9 +72,9 @@ def test_names_are_configured():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("spread", ["yes", "no"])
-def test_each_subscriber_hears_once_of_each_new_leader(spread):
-    world = World(5, cluster_enabled=spread)
+@pytest.mark.parametrize("cluster_enabled", ["yes", "no"])
+def test_each_subscriber_hears_once_of_each_new_leader(cluster_enabled):
+    world = World(5, cluster_enabled=cluster_enabled)
     lost = leader_of(world, 0)
     others = [index for index in range(5) if index != lost]
     databases = {"mymaster": 0} | {f"db{each}": each for each in range(DATABASES) if leader_of(world, each) == lost}

@@ -12,7 +12,7 @@ from tests.support.harness import World
 
 ESCAPED = PREFIX_START + b"\x01"
 """Keys of database 0 that begin so look like stored names of database 1."""
-PLACES = pytest.mark.parametrize(("database", "start"), [(1, b""), (0, ESCAPED)], ids=["together", "escaped"])
+PLACES = pytest.mark.parametrize(("database", "start"), [(1, b""), (0, ESCAPED)], ids=["single-leader", "escaped"])
 
 
 @pytest.mark.slow

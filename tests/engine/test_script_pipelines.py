@@ -17,7 +17,7 @@ from tests.support.replies import decoded
 from tests.support.slow_scripts import with_slow_scripts
 
 HOP_S = 0.001
-DATABASES = {"spread": 0, "together": 1, "linearizable": 2}
+DATABASES = {"distributed": 0, "single-leader": 1, "linearizable": 2}
 PUSH = b"return redis.call('RPUSH', KEYS[1], ARGV[1])"
 LENGTH = b"return redis.call('LLEN', KEYS[1])"
 SLOW = b"for _ = 1, 200 do redis.call('PING') end "
@@ -65,7 +65,7 @@ def test_pipelined_scripts_need_no_more_rounds_than_other_commands(database: int
     assert scripts_hops <= pushes_hops + 6 < 30
 
 
-@pytest.mark.parametrize("database", [1, 2], ids=["together", "linearizable"])
+@pytest.mark.parametrize("database", [1, 2], ids=["single-leader", "linearizable"])
 def test_scripts_without_keys_share_rounds_too(database: int) -> None:
     world = World(3, delay_s=(HOP_S, HOP_S), db2_consistency="linearizable")
     client = client_of(world, database, is_at_leader=False)

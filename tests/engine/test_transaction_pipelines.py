@@ -65,14 +65,14 @@ def test_sixteen_transactions_take_the_rounds_of_one_and_get_one_packet(greeting
     assert world.now - began < 7 * HOP_S
 
 
-@pytest.mark.parametrize(("database", "tag", "together_count"), [(0, "", 1), (0, "{t}", 4), (1, "", 4)])
-def test_by_default_only_transactions_overlap_that_keep_their_order(database, tag, together_count) -> None:
+@pytest.mark.parametrize(("database", "tag", "overlap_count"), [(0, "", 1), (0, "{t}", 4), (1, "", 4)])
+def test_by_default_only_transactions_overlap_that_keep_their_order(database, tag, overlap_count) -> None:
     world = World(3, delay_s=(HOP_S, HOP_S))
     client = connect(world, database)
     pipeline = each_alone(*[f"INCR {tag}k{number}" for number in range(4)])
     client.ask(*pipeline)
     client.post(*pipeline)
-    assert under_way(client) == together_count
+    assert under_way(client) == overlap_count
     world.run(0.1)
     assert outcomes(client.take()) == [b":2"] * 4
 

@@ -1,4 +1,4 @@
-"""Scripts, transactions and SORT on any keys of a database that is together."""
+"""Scripts, transactions and SORT on any keys of a single-leader database."""
 
 import pytest
 
@@ -109,7 +109,7 @@ def test_a_leader_that_is_behind_does_not_list_its_own_copy(monkeypatch):
     assert call(client, "KEYS", "c:1") == [b"c:1"]
 
 
-def test_the_spread_database_names_the_remedy():
+def test_the_distributed_database_names_the_remedy():
     client = World(3).connect()
     for words in (["KEYS", "*"], ["SCAN", 0], ["DBSIZE"], ["RANDOMKEY"], ["FLUSHDB"], ["SORT", "a", "BY", "w*"]):
         assert "database from 1 on" in str(call(client, *words))
@@ -119,7 +119,7 @@ def test_the_spread_database_names_the_remedy():
     assert "database from 1 on" in error
 
 
-def test_scripts_with_the_flag_no_cluster_run_only_where_keys_are_together():
+def test_scripts_with_the_flag_no_cluster_run_only_in_a_single_leader_database():
     world, script = World(3), "#!lua flags=no-cluster\nreturn 7"
     for keys in ([0], [1, "k"]):
         assert connect(world)("EVAL", script, *keys) == 7

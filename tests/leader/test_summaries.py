@@ -17,7 +17,7 @@ from tests.support.slow_scripts import with_slow_scripts
 
 ADD = b"local id = redis.call('INCR', KEYS[1]) redis.call('HSET', KEYS[1] .. id, 'data', 'x') return id"
 GET = b"return redis.call('GET', ARGV[1])"
-DATABASES = pytest.mark.parametrize("database", [0, 1], ids=["spread", "together"])
+DATABASES = pytest.mark.parametrize("database", [0, 1], ids=["distributed", "single-leader"])
 
 
 class Lab:
@@ -86,7 +86,7 @@ def test_only_the_script_whose_key_differs_starts_again(database: int, runs: lis
     assert runs == [b"{q}equal", b"{q}missed", b"{q}missed"]
 
 
-def test_a_transaction_in_a_database_that_is_together_starts_again_only_if_a_key_differs(runs: list[bytes]) -> None:
+def test_a_transaction_in_a_single_leader_database_starts_again_only_if_a_key_differs(runs: list[bytes]) -> None:
     lab = Lab(World(3), 1)
     lab.plant("missed", b"new", lab.others)
     for key, value, runs_count in ((b"first", None, 2), (b"equal", None, 1), (b"missed", b"new", 2)):

@@ -152,7 +152,7 @@ def test_founders_that_differ_in_the_number_of_shards_found_nothing():
     assert all("db0-shards" in node.context.why_outside() for _, node in world.nodes())
 
 
-def test_a_database_that_is_together_has_no_shards():
+def test_a_single_leader_database_has_no_shards():
     scene = Scene(directives=IN_FILES | {"cluster-enabled": "no"})
     assert (shards_on(scene), scene.node(0).cluster.ring.linearizable) == ({0}, (0,))
     assert scene.ask(0, "MSET a 1 b 2") == [b"OK"]

@@ -46,8 +46,8 @@ def test_the_leader_of_a_shard_serves_all_its_partitions():
 
 def test_another_linearizable_database_keeps_its_keys_out_of_the_shards():
     scene = Scene(directives={"db0-consistency": "linearizable", "db0-shards": "2", "db2-consistency": "linearizable"})
-    assert scene.ask(0, "SET k sharded", "SELECT 2", "SET k together", "SET other together") == [OK] * 4
-    assert scene.ask(0, "GET k", "DBSIZE", "SELECT 0", "GET k", "DBSIZE") == [b"together", 2, OK, b"sharded", 1]
+    assert scene.ask(0, "SET k sharded", "SELECT 2", "SET k single", "SET other single") == [OK] * 4
+    assert scene.ask(0, "GET k", "DBSIZE", "SELECT 0", "GET k", "DBSIZE") == [b"single", 2, OK, b"sharded", 1]
 
 
 def test_a_proposal_prevents_a_switch_although_memory_is_full():

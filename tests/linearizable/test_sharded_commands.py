@@ -17,7 +17,7 @@ CALL = "return(redis.call(unpack(ARGV)))"
 
 
 def cluster(nodes=3, **directives):
-    """Return a cluster with four shards. Its database 2 is linearizable and together."""
+    """Return a cluster with four shards. Its database 2 is a linearizable single-leader database."""
     world = World(nodes, db2_consistency="linearizable", **directives)
     assert world.connect()("CONFIG", "SET", "db0-shards", 4, "db0-consistency", "linearizable") == b"OK"
     world.run(0.5)
@@ -86,7 +86,7 @@ def filling_for(name):
     return ("RPUSH k 1 2" if name.startswith("SORT") else FILLINGS.get(ENTRIES[name].group, "SET k 1")).split()
 
 
-def test_every_command_on_one_slot_is_decided_and_replies_as_in_a_database_that_is_together(monkeypatch):
+def test_every_command_on_one_slot_is_decided_and_replies_as_in_a_single_leader_database(monkeypatch):
     world, rehearsed, rehearse = cluster(2), set(), Executor.rehearse
 
     def noting(executor, batch, **named):
@@ -103,7 +103,7 @@ def test_every_command_on_one_slot_is_decided_and_replies_as_in_a_database_that_
 
     monkeypatch.setattr(Executor, "rehearse", noting)
     index = (world.leader_of(SHARDED + b"{t}") + 1) % 2
-    sharded, together = connect(world, 0, index), connect(world, 2, index)
+    sharded, single_leader = connect(world, 0, index), connect(world, 2, index)
     names = sorted(ENTRIES.keys() - ABOUT_COPIES - {"MOVE"})
     lines = [(name, [*name.split("|"), *shortest(arguments_of(ENTRIES[name].syntax))]) for name in names]
     lines = [(name, words) for name, words in lines if "k" in words and not ENTRIES[name].blocks]
@@ -111,7 +111,7 @@ def test_every_command_on_one_slot_is_decided_and_replies_as_in_a_database_that_
     assert {name for name, _ in lines} == set(names)
     differences = []
     for name, words in lines:
-        found, expected = (outcome(client, name, tagged(words)) for client in (sharded, together))
+        found, expected = (outcome(client, name, tagged(words)) for client in (sharded, single_leader))
         if found != expected or not found[0]:
             differences.append((words, found, expected))
     assert differences == []

@@ -1,4 +1,4 @@
-"""A spread database 0 can be linearizable. Each of its shards decides by itself."""
+"""A distributed database 0 can be linearizable. Each of its shards decides by itself."""
 
 from __future__ import annotations
 

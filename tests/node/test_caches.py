@@ -228,14 +228,14 @@ def test_a_write_during_an_eviction_is_not_lost(delay_s):
 @pytest.mark.parametrize("nodes_count", [1, 3])
 def test_keys_can_be_deleted_in_every_way_while_all_disks_are_full(nodes_count):
     world = World(nodes_count, tombstone_grace="1")
-    spread, cache = connect(world, 0), connect(world, 1)
-    for client in (spread, cache):
+    distributed, cache = connect(world, 0), connect(world, 1)
+    for client in (distributed, cache):
         fill(client, "k", 20)
         client.ask("SADD set a", "HSET brief a 1", "PEXPIRE brief 3000")
     for index in range(nodes_count):
         world.arrive(index, turns.Pressure(0))
     world.run(2)
-    for client in (spread, cache):
+    for client in (distributed, cache):
         refused, deleted = client.ask("INCR {k0}n", "DEL k0").split(b"\r\n", 1)
         assert (b"min-free-disk" in refused, deleted) == (True, b":1\r\n")
         assert client("unlink", "k1", "k2", "set") == 3
@@ -244,7 +244,7 @@ def test_keys_can_be_deleted_in_every_way_while_all_disks_are_full(nodes_count):
     for node in world.nodes:
         assert node.store.keys_count() == 17 + 10
         assert not any(node.store.key_counts.reapable)
-    assert (spread("FLUSHDB"), spread("DBSIZE"), cache("FLUSHALL"), cache("DBSIZE")) == (b"OK", 0, b"OK", 0)
+    assert (distributed("FLUSHDB"), distributed("DBSIZE"), cache("FLUSHALL"), cache("DBSIZE")) == (b"OK", 0, b"OK", 0)
 
 
 @pytest.mark.slow

@@ -32,7 +32,7 @@ def present(scene, index, name, count):
 
 def live_bytes(scene, index):
     store = scene.node(index).store
-    return store.live_bytes(store.layout.together(1))
+    return store.live_bytes(store.layout.single_leader_partitions(1))
 
 
 def replicas(scene):

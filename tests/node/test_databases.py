@@ -20,9 +20,9 @@ def connect(world, database, index=0):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("spread", ["yes", "no"])
-def test_keys_of_any_bytes_stay_in_their_database(spread):
-    world = World(3, cluster_enabled=spread)
+@pytest.mark.parametrize("cluster_enabled", ["yes", "no"])
+def test_keys_of_any_bytes_stay_in_their_database(cluster_enabled):
+    world = World(3, cluster_enabled=cluster_enabled)
     names = [b"", b"k", PREFIX_START, *(PREFIX_START + bytes((number,)) + b"k" for number in (0, 1, 2, 16, 255))]
     clients = [connect(world, database, database) for database in range(3)]
     for database, client in enumerate(clients):

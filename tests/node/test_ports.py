@@ -356,7 +356,7 @@ def test_shard_port_redirects_while_port_does_not():
     assert [each.ask(f"GET {held}").split()[0] for each in (shard, usual)] == [b"-CLUSTERDOWN", b"-NOQUORUM"]
 
 
-def test_shard_port_is_standalone_without_a_spread_database():
+def test_shard_port_is_standalone_without_a_distributed_database():
     client = at(world_of(3, cluster_enabled="no"), SHARD)
     assert client.ask("CLUSTER SLOTS", "SELECT 1") == NO_CLUSTER + b"+OK\r\n"
 

@@ -14,7 +14,7 @@ from tests.support.tables import DictTables
 RING_SIZE = 8
 LAYOUT = Layout(RING_SIZE)
 KEYS = [b"key:%d" % number for number in range(2000)]
-TOGETHER = [prefix_for(1, is_distributed=True) + key for key in KEYS[:300]]
+SINGLE_LEADER_KEYS = [prefix_for(1, is_distributed=True) + key for key in KEYS[:300]]
 
 
 def record(stamp):
@@ -78,7 +78,7 @@ def test_few_rows_are_read_before_the_node_serves():
 
 @pytest.mark.slow_cases
 @pytest.mark.parametrize(("maxmemory", "is_read"), [(0, True), (1 << 20, True), (100_000, False)])
-def test_a_database_that_is_together_is_read_first_if_the_data_fits_into_memory(maxmemory, is_read):
-    residency = start(KEYS + TOGETHER, maxmemory=maxmemory)[0].store.residency
+def test_a_single_leader_database_is_read_first_if_the_data_fits_into_memory(maxmemory, is_read):
+    residency = start(KEYS + SINGLE_LEADER_KEYS, maxmemory=maxmemory)[0].store.residency
     assert residency.has_unread(range(RING_SIZE))
-    assert residency.has_unread(LAYOUT.together(1)) != is_read
+    assert residency.has_unread(LAYOUT.single_leader_partitions(1)) != is_read

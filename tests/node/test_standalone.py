@@ -35,9 +35,9 @@ def test_a_node_with_the_other_value_follows_its_cluster(founded, other):
 
 
 @pytest.mark.slow_cases
-@pytest.mark.parametrize("spread", ["yes", "no"])
-def test_status_key_and_info_know_the_databases(spread):
-    world = World(3, cluster_enabled=spread)
+@pytest.mark.parametrize("cluster_enabled", ["yes", "no"])
+def test_status_key_and_info_know_the_databases(cluster_enabled):
+    world = World(3, cluster_enabled=cluster_enabled)
     client = world.connect()
     client("MSET", "a", 1, "b", 2, "c", 3)
     client("CONFIG", "SET", "db9-write-quorum", "all")
@@ -45,7 +45,7 @@ def test_status_key_and_info_know_the_databases(spread):
     client("SET", "k", "v" * 1000, "EX", 100)
     world.run(4.0)
     zero, two, nine = json.loads(client("RESPKV", "STATUS"))["databases"]
-    assert (zero["keys"], zero["leader"] is None) == (3, spread == "yes")
+    assert (zero["keys"], zero["leader"] is None) == (3, cluster_enabled == "yes")
     assert (two["number"], two["keys"], two["leader"]) == (2, 1, two["replicas"][0])
     assert 1000 < two["bytes"] < 1500
     assert (nine["keys"], nine["w"], nine["settings"]) == (0, 3, {"write-quorum": "all"})

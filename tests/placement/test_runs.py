@@ -38,16 +38,18 @@ def settled(ring: Ring, replication_factor: int = 3) -> Ring:
             return next_ring.at_stage(next_ring.moving_to(ring, end.value), BOTH + 1)
 
 
-def spread(ring: Ring) -> tuple[ReplicaSet, ...]:
+def distributed_sets(ring: Ring) -> tuple[ReplicaSet, ...]:
     return ring.sets[:SIZE]
 
 
 def runs(ring: Ring) -> int:
-    return len(list(groupby(spread(ring))))
+    return len(list(groupby(distributed_sets(ring))))
 
 
 def copies(before: Ring, after: Ring) -> int:
-    return sum(len(set(new) - set(old)) for old, new in zip(spread(before), spread(after), strict=True))
+    return sum(
+        len(set(new) - set(old)) for old, new in zip(distributed_sets(before), distributed_sets(after), strict=True)
+    )
 
 
 def check_shares(ring: Ring, *, within: float, count: int = 3) -> None:
@@ -55,11 +57,11 @@ def check_shares(ring: Ring, *, within: float, count: int = 3) -> None:
     nodes = {place: node for place, node in enumerate(candidates(ring.members, {})) if node.weight}
     count = min(count, len(nodes))
     zone_limit = find_zone_limit(list(nodes.values()), count)
-    for replicas in set(spread(ring)):
+    for replicas in set(distributed_sets(ring)):
         assert len(set(replicas)) == count
         assert max(Counter(nodes[place].zone for place in replicas).values()) <= zone_limit
-    held = Counter(place for replicas in spread(ring) for place in replicas)
-    owned = Counter(replicas[0] for replicas in spread(ring))
+    held = Counter(place for replicas in distributed_sets(ring) for place in replicas)
+    owned = Counter(replicas[0] for replicas in distributed_sets(ring))
     for place, share in find_shares(nodes, replica_count=count, partition_count=SIZE).items():
         assert held[place] == pytest.approx(share, rel=within)
         assert owned[place] == pytest.approx(share / count, rel=0.03)
@@ -70,14 +72,14 @@ def test_a_first_ring_has_few_runs_and_is_even(zones: str) -> None:
     ring = founded(members(zones))
     assert runs(ring) <= RUNS_MAX / 2
     check_shares(ring, within=0.01)
-    assert spread(settled(ring)) == spread(ring)
+    assert distributed_sets(settled(ring)) == distributed_sets(ring)
 
 
 def test_a_first_ring_keeps_machines_apart() -> None:
     nodes = members("a" * 9)
     ring = founded(nodes, machines={node.node: str(place % 3) for place, node in enumerate(nodes)})
     assert runs(ring) <= RUNS_MAX / 2
-    assert all({place % 3 for place in replicas} == {0, 1, 2} for replicas in spread(ring))
+    assert all({place % 3 for place in replicas} == {0, 1, 2} for replicas in distributed_sets(ring))
 
 
 @pytest.mark.slow
@@ -90,7 +92,7 @@ def test_joins_keep_runs_and_copy_only_what_the_new_node_gets(zones: str, founde
         before = next_ring.with_members(ring, [*ring.members, nodes[place]])
         ring = settled(before)
         assert runs(ring) <= RUNS_MAX
-        assert copies(before, ring) == sum(place in replicas for replicas in spread(ring))
+        assert copies(before, ring) == sum(place in replicas for replicas in distributed_sets(ring))
         check_shares(ring, within=0.02)
 
 
@@ -114,12 +116,12 @@ def test_fewer_replicas_keep_runs() -> None:
 def test_earlier_formats_deal_as_before_and_the_switch_moves_nothing() -> None:
     nodes = members("a" * 5)
     earlier = founded(nodes, number=EARLIER)
-    assert spread(earlier) == few_first_sets(candidates(nodes, {}), ring_size=SIZE, replica_count=3)
+    assert distributed_sets(earlier) == few_first_sets(candidates(nodes, {}), ring_size=SIZE, replica_count=3)
     switched = next_ring.with_format(earlier, formats.RUNS.format)
-    assert spread(settled(switched)) == spread(earlier)
+    assert distributed_sets(settled(switched)) == distributed_sets(earlier)
     joined = next_ring.with_members(switched, members("a" * 6))
     grown = settled(joined)
-    assert copies(joined, grown) == sum(5 in replicas for replicas in spread(grown))
+    assert copies(joined, grown) == sum(5 in replicas for replicas in distributed_sets(grown))
     check_shares(grown, within=0.02)
 
 
@@ -130,7 +132,7 @@ def test_a_small_ring_is_dealt_as_before() -> None:
 
 
 def test_the_others_share_the_keys_that_a_failed_node_has_led() -> None:
-    successors = Counter(replicas[:2] for replicas in spread(founded(members("aaa"))))
+    successors = Counter(replicas[:2] for replicas in distributed_sets(founded(members("aaa"))))
     assert len(successors) == 6
     assert max(successors.values()) - min(successors.values()) <= 1
 

@@ -34,12 +34,12 @@ def contents(node):
 
 
 def fill(node):
-    with node.client() as spread, node.client(db=1) as bank, node.client(db=2) as other:
-        spread.function_load(LIBRARY)
-        spread.set("long", os.urandom(3 << 20), ex=9000)
-        spread.rpush("list", *range(3000))
-        spread.set("deleted", 1)
-        spread.delete("deleted")
+    with node.client() as distributed, node.client(db=1) as bank, node.client(db=2) as other:
+        distributed.function_load(LIBRARY)
+        distributed.set("long", os.urandom(3 << 20), ex=9000)
+        distributed.rpush("list", *range(3000))
+        distributed.set("deleted", 1)
+        distributed.delete("deleted")
         bank.incrby("account", 5)
         other.set("kept", 1)
 

@@ -57,14 +57,14 @@ class Shop:
 
     def _run(self):
         rng = random.Random(1)
-        with self._node.client(db=1) as bank, self._node.client() as spread:
+        with self._node.client(db=1) as bank, self._node.client() as distributed:
             for number in itertools.takewhile(lambda _: not self.done.wait(0.02), self._numbers):
                 job, sent_ms = b"%d" % number, time.time_ns() / 1e6
                 self.jobs[job] = self.receipts[job] = sent_ms, float("inf")
                 with suppress(redis.RedisError):
                     bank.eval(TRANSFER, 2, *rng.sample(range(ACCOUNTS), 2), job, rng.randbytes(3000))
                     self.jobs[job] = sent_ms, time.time_ns() / 1e6
-                    spread.set(job, 1)
+                    distributed.set(job, 1)
                     self.receipts[job] = sent_ms, time.time_ns() / 1e6
                     if number % 3:
                         bank.lmove("waiting", "done")
@@ -78,11 +78,11 @@ class Shop:
 
     def check(self, node, *, since_ms, until_ms):
         """The node has all that was acknowledged before the one time, and nothing that was sent after the other."""
-        with node.client(db=1) as bank, node.client() as spread:
+        with node.client(db=1) as bank, node.client() as distributed:
             assert sum(map(int, bank.mget(range(ACCOUNTS)))) == ACCOUNTS * EACH
             jobs = bank.smembers("jobs")
             assert sorted(bank.lrange("waiting", 0, -1) + bank.lrange("done", 0, -1)) == sorted(jobs)
-            for found, history in ((jobs, self.jobs), (set(spread.keys()), self.receipts)):
+            for found, history in ((jobs, self.jobs), (set(distributed.keys()), self.receipts)):
                 assert {job for job, (_, acknowledged_ms) in history.items() if acknowledged_ms < since_ms} <= found
                 assert found <= {job for job, (sent_ms, _) in history.items() if sent_ms <= until_ms + 1}
 

@@ -36,7 +36,7 @@ def saved_in(path):
 
 @pytest.mark.parametrize("is_cluster", ["yes", "no"])
 def test_databases_are_saved_restored_and_copied(is_cluster, tmp_path, capsys):
-    """Each node holds only some of the databases, and lists only a part of a spread one."""
+    """Each node holds only some of the databases, and lists only a part of a distributed one."""
     directives = ["--replication-factor", "1", "--scan-scope", "primary", "--cluster-enabled", is_cluster]
     with running_cluster(tmp_path, count=2, directives=directives) as cluster:
         first, second, path = *cluster.nodes, tmp_path / "backup.rdb"

@@ -76,12 +76,12 @@ def test_backups_under_load_have_the_right_sum_each_job_once_and_all_that_was_ac
     path = tmp_path / "dump.rdb"
     # Tables are written, and the log is deleted, again and again.
     with running_cluster(tmp_path, count=3, directives=["--memtable-size", "1mb"]) as cluster:
-        with cluster[0].client() as spread:
-            spread.sadd("large", *range(MEMBERS))
-            spread.set("deleted", bytes(2 << 20))
+        with cluster[0].client() as distributed:
+            distributed.sadd("large", *range(MEMBERS))
+            distributed.set("deleted", bytes(2 << 20))
             wait_until("tables exist", lambda: all(list(each.folder.glob("tables/*.sst")) for each in cluster))
-            spread.srem("large", 7)
-            spread.delete("deleted")
+            distributed.srem("large", 7)
+            distributed.delete("deleted")
         with busy_bank(cluster[0], path) as check_backup:
             assert "warning" not in check()
             cluster[2].kill()

@@ -9,7 +9,7 @@ import pytest
 
 from respkv.background.local_node import LocalNode
 from respkv.config import baseline
-from respkv.databases import SPREAD, stored
+from respkv.databases import DISTRIBUTED, stored
 from respkv.simulation import short_run, verdict
 from respkv.simulation.backups.backups import Backups
 from respkv.simulation.checks import promises
@@ -36,7 +36,7 @@ def set_history(world: World, *requests: tuple[float, float, str, object]) -> No
     history.requests.clear()
     for number, (invoked, replied, line, reply) in enumerate(requests):
         words = line.encode().split()
-        request = history.begin(connection=number, order=0, node=0, words=words, now=invoked, prefix=SPREAD)
+        request = history.begin(connection=number, order=0, node=0, words=words, now=invoked, prefix=DISTRIBUTED)
         request.answer(reply, replied)
 
 

@@ -26,7 +26,7 @@ def test_the_ring_changes_only_in_seeds_that_have_drawn_that():
 
 @pytest.mark.slow
 def test_a_machine_that_dies_is_replaced_and_forgotten():
-    forced = {Feature.MEMBERS, Feature.SPREAD}
+    forced = {Feature.MEMBERS, Feature.DISTRIBUTED}
     drawn = (draw_mixed(seed, forced=forced, without=set(Feature) - forced) for seed in range(100))
     verdict = play(next(each for each in drawn if each.replaced is not None and each.nodes == 4), keep_trace=True)
     assert verdict.violations == []

@@ -27,7 +27,7 @@ def test_a_seed_plays_the_same_events_each_time():
 
 @pytest.mark.slow
 def test_a_copy_that_follows_change_streams_differs_only_if_names_are_dropped():
-    only = {Feature.CHANGE_STREAMS, Feature.SPREAD}
+    only = {Feature.CHANGE_STREAMS, Feature.DISTRIBUTED}
     scenario = replace(draw_without_stock(1, forced=only, without=set(Feature) - only), faults=())
     assert play(scenario).violations == []
     violations = play_planted(scenario, BUGS["late report taken for a duplicate"]).violations
@@ -39,8 +39,8 @@ def test_each_feature_is_drawn_with_and_without_each_other_one():
     drawn = [draw_features(seed) for seed in range(500)]
     for one, other in PAIRS:
         combinations = {(one in features, other in features) for features in drawn}
-        # Database 0 is spread or together.
-        assert len(combinations) == (3 if {one, other} == {Feature.SPREAD, Feature.TOGETHER} else 4)
+        # Database 0 is distributed or single-leader.
+        assert len(combinations) == (3 if {one, other} == {Feature.DISTRIBUTED, Feature.SINGLE_LEADER} else 4)
 
 
 def test_features_meet_only_if_their_effects_are_close():

@@ -14,7 +14,7 @@ from tools.cluster.wire import packed
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
-SPREAD, LINEARIZABLE = 0, 1
+DISTRIBUTED, LINEARIZABLE = 0, 1
 DIRECTIVES = ("--replication-factor", "2", "--request-timeout", "20000", "--db1-consistency", "linearizable")
 HOLD = ("--hold-format", "yes")
 
@@ -31,7 +31,7 @@ def first_replica(node, database, key):
 
 
 def leader_of(node, database, key):
-    if database == SPREAD:
+    if database == DISTRIBUTED:
         return first_replica(node, database, key)
     return next(each["leader"] for each in node.status()["databases"] if each["number"] == database)
 
@@ -46,7 +46,7 @@ def restart(cluster, node, entry, *directives):
 
 def check_waits(cluster, database, *, leader):
     """Block on each node in turn, and write through the other one."""
-    tags = [f"{{{number}}}" for number in range(20 if database == SPREAD else 1)]
+    tags = [f"{{{number}}}" for number in range(20 if database == DISTRIBUTED else 1)]
 
     def led_tags():
         return [tag for tag in tags if all(leader_of(node, database, tag) == leader.id for node in cluster.nodes)]
@@ -77,10 +77,10 @@ def check_waits(cluster, database, *, leader):
 
 
 def check_service(cluster, *, leader):
-    """`leader` is that of the linearizable database. Each node leads some keys of the spread one."""
+    """`leader` is that of the linearizable database. Each node leads some keys of the distributed one."""
     check_waits(cluster, LINEARIZABLE, leader=leader)
     for node in cluster.nodes:
-        check_waits(cluster, SPREAD, leader=node)
+        check_waits(cluster, DISTRIBUTED, leader=node)
     count = int(ask(leader, LINEARIZABLE, "GET", "count"))
     assert [ask(node, LINEARIZABLE, "INCR", "count") for node in cluster.nodes] == [count + 1, count + 2]
 

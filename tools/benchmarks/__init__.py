@@ -3,8 +3,8 @@
 `servers` starts the peers, `replay` runs the client `load.c`, and `rows` prints tables whose figures have goals.
 `loads/` measures what the requests of real programs cost. `large` measures commands on a million elements.
 `sweep/` measures every command at two sizes.
-`databases` measures a database that is together, and `linearizable` a linearizable one.
-`shards` measures what shards cost beside a linearizable database that is together.
+`databases` measures a single-leader database, and `linearizable` a linearizable one.
+`shards` measures what shards cost beside a linearizable single-leader database.
 `repair`, `returns` and `changes` measure what repairs, returning nodes and changes of the ring cost clients.
 `backups` measures `respkv backup`.
 `documents` measures JSON documents beside hashes, and `search` an index.

@@ -1,4 +1,4 @@
-"""Measure a database that is together: its rates beside those of database 0, and what a million keys cost.
+"""Measure a single-leader database: its rates beside those of database 0, and what a million keys cost.
 
 The rates of both are measured through the leader of database 1. With a million keys, each node is sent PING all the
 time, and the most processor time that it uses before an answer shows its longest turn.
@@ -54,10 +54,10 @@ def compare_rates() -> None:
         for pipeline in REQUESTS:
             for test in TESTS:
                 pairs = [[_rate(port, database, test, pipeline) for database in (0, DATABASE)] for _ in range(PAIRS)]
-                ratios = sorted(together / spread for spread, together in pairs)
-                spread, together = (statistics.median(rates) for rates in zip(*pairs, strict=True))
+                ratios = sorted(single_leader / distributed for distributed, single_leader in pairs)
+                distributed, single_leader = (statistics.median(rates) for rates in zip(*pairs, strict=True))
                 print(
-                    f"{f'{test.upper()} -P {pipeline}':14} {spread:>12,.0f}/s {together:>12,.0f}/s "
+                    f"{f'{test.upper()} -P {pipeline}':14} {distributed:>12,.0f}/s {single_leader:>12,.0f}/s "
                     f"{statistics.median(ratios):7.2f}  {ratios[0]:.2f}-{ratios[-1]:.2f}",
                     flush=True,
                 )

@@ -1,4 +1,4 @@
-"""Measure database 0 in shards, beside a linearizable database that is together. Each has three nodes of its own.
+"""Measure database 0 in shards, beside a linearizable single-leader database. Each has three nodes of its own.
 
 Every request goes straight to the leader of its key, as cluster clients send it. The client is `load.c`, because
 `redis-benchmark --cluster` makes keys with hash tags of its own, so they cannot all be used before the measurement.
@@ -157,13 +157,15 @@ def _row(shards: int, arguments: argparse.Namespace, folder: Path) -> Figures:
     in_one = [f"--db{DATABASE}-consistency", "linearizable", *arguments.directives]
     with (
         running_cluster(folder / "shards", count=NODES, directives=in_shards, start=False) as sharded,
-        running_cluster(folder / "together", count=NODES, directives=in_one) as together,
+        running_cluster(folder / "together", count=NODES, directives=in_one) as single_leader,
     ):
         for node, port in zip(sharded.nodes, shard_ports, strict=True):
             node.start("--shard-port", str(port))
         sharded.wait_ready()
         ours = _Load(sharded, folder, _by_leader(sharded, keys, shard_ports), greeting=("SELECT", 0))
-        peer = _Load(together, folder, {leader_of(together, DATABASE).port: keys}, greeting=("SELECT", DATABASE))
+        peer = _Load(
+            single_leader, folder, {leader_of(single_leader, DATABASE).port: keys}, greeting=("SELECT", DATABASE)
+        )
         ours.use_all_keys()
         peer.use_all_keys()
         for name, clients in product(("SET", "GET"), CLIENTS):

@@ -29,7 +29,8 @@ def _details_on(context: Context, node: NodeId, database: int) -> published.Size
 
 def databases_in_use(context: Context) -> list[Database]:
     """Return the databases that have keys or settings, or are linearizable. Formats without databases have none."""
-    found = [_describe(context, number) for number in range(DATABASES)] if context.cluster.ring.together_count else []
+    numbers = range(DATABASES if context.cluster.ring.single_leader_count else 0)
+    found = [_describe(context, number) for number in numbers]
     return [database for database in found if database is not None]
 
 
@@ -64,7 +65,7 @@ def _size_of_copy(context: Context, holders: Sequence[NodeId], number: int) -> t
         leaders = (table.first_live[first], *table.far_leaders[first])
         return next((live[node] for node in leaders if node in live), max(live.values()))
     details = [_details_on(context, node, number) for node in live]
-    keys, size = _size_of_spread(context, live)
+    keys, size = _size_of_distributed(context, live)
     # The leaders count each key once, unless they are changing, or one has not published its count.
     if sum(each.led_partitions for each in details) == table.ring.size:
         keys = sum(each.led_keys for each in details)
@@ -97,14 +98,14 @@ def _holders_of(context: Context, number: int) -> Sequence[NodeId]:
 
 
 def _copies_by_node(ring: Ring) -> tuple[Counter[NodeId], Counter[NodeId]]:
-    """Return of how many spread partitions each node has all the data, and to how many of them it is written."""
+    """Return of how many distributed partitions each node has all the data, and to how many of them it is written."""
     placements = ring.placements[: ring.size]
     present = Counter(node for placement in placements for node in placement.present)
     return present, Counter(node for placement in placements for node in placement.stored)
 
 
-def _size_of_spread(context: Context, sizes: dict[NodeId, tuple[int, int]]) -> tuple[int, int]:
-    """Estimate one copy of a spread database from what some nodes hold, and their shares of the ring."""
+def _size_of_distributed(context: Context, sizes: dict[NodeId, tuple[int, int]]) -> tuple[int, int]:
+    """Estimate one copy of a distributed database from what some nodes hold, and their shares of the ring."""
     table = context.coordinator.table
     ring = table.whole
     present, stored = context.cached("copies by node", table, lambda: _copies_by_node(ring))
@@ -177,10 +178,10 @@ def _describe_shards(context: Context) -> list[Shard]:
 
 
 def count_with_quorum(context: Context) -> int:
-    """Return how many of the databases that are together can be read and written."""
+    """Return how many of the single-leader databases can be read and written."""
     table = context.coordinator.table
     ring = table.ring
-    return sum(table.routes[ring.layout.first(database)].has_quorum() for database in ring.databases_together)
+    return sum(table.routes[ring.layout.first(database)].has_quorum() for database in ring.single_leader_databases)
 
 
 def stored_bytes(context: Context) -> dict[int, float]:

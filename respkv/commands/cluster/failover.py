@@ -29,7 +29,7 @@ def move_leader(context: Context, database: int) -> Steps:
     if not context.upgrades.is_read_by_all(formats.FAILOVERS):
         raise ClientError("a failover needs all nodes to be upgraded (see respkv status)", outcome=Outcome.NOTHING_DONE)
     # In an older format the databases have no replicas yet, and all names stand for the leader of database 0.
-    database = database if table.ring.together_count else 0
+    database = database if table.ring.single_leader_count else 0
     partition = ranked_partitions(table.ring, database)[0]
     if not table.routes[partition].has_quorum():
         raise ClientError("No suitable replica to promote", code="NOGOODSLAVE")

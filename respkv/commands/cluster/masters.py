@@ -111,7 +111,7 @@ def _with_port(context: Context, database: int, leader: NodeId | None, mode: Por
 def _first_partition(context: Context, database: int) -> int:
     ring = context.coordinator.table.ring
     # In an older format the databases have no replicas yet. They get them when a client has connected and sent SELECT.
-    return ring.layout.partitions_behind(context.prefix_for(database if ring.together_count else 0)).start
+    return ring.layout.partitions_behind(context.prefix_for(database if ring.single_leader_count else 0)).start
 
 
 def _in_region(context: Context, database: int, leader: NodeId | None) -> NodeId | None:

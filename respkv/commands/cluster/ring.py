@@ -235,7 +235,7 @@ def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = froz
     databases_before, databases_after = _holdings(wanted.sets[size:]), _holdings(planned.sets[size:])
     added = [len(set(new) - set(old)) for old, new in zip(wanted.sets, planned.sets, strict=True)]
     copies = sum(added[:size])
-    numbers = wanted.databases_together
+    numbers = wanted.single_leader_databases
     database_copies = {number: count for number, count in zip(numbers, added[size:], strict=True) if count}
     copied_ratios = {number: count / present.replica_count for number, count in database_copies.items()}
     if wanted.is_distributed:

@@ -25,12 +25,12 @@ LIMIT_DEFAULT = 16
 
 
 def _partition_of(request: Request, slot: int) -> int:
-    """Return the partition of a slot in the spread database."""
+    """Return the partition of a slot in the distributed database."""
     return slot * request.context.store.layout.ring_size // SLOT_COUNT
 
 
 def _begin(request: Request, slots: Sequence[int]) -> Generator[Step, Any, dict[int, int]]:
-    """Return where a walk for these slots begins. A database that is together does not divide its keys by slots."""
+    """Return where a walk for these slots begins. A single-leader database does not divide its keys by slots."""
     has_slots = not is_single_leader(request.prefix)
     partitions = [_partition_of(request, slot) for slot in slots] if has_slots else partitions_in_scope(request)
     yield from pass_barrier(request, partitions)

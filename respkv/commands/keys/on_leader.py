@@ -1,4 +1,4 @@
-"""KEYS, SCAN, DBSIZE, RANDOMKEY and FLUSHDB inside a script or a transaction, in a database that is together."""
+"""KEYS, SCAN, DBSIZE, RANDOMKEY and FLUSHDB inside a script or a transaction, in a single-leader database."""
 
 from __future__ import annotations
 

@@ -67,11 +67,11 @@ def partitions_in_scope(request: Request) -> Sequence[int]:
     """Return the partitions that a command on all keys covers."""
     if is_single_leader(request.prefix):
         return request.context.store.layout.partitions_behind(request.prefix)
-    return spread_in_scope(request)
+    return distributed_in_scope(request)
 
 
-def spread_in_scope(request: Request) -> Sequence[int]:
-    """Return the partitions of the spread database that this node answers for in the mode of a client."""
+def distributed_in_scope(request: Request) -> Sequence[int]:
+    """Return the partitions of the distributed database that this node answers for in the mode of a client."""
     context, mode = request.context, request.mode
     if mode.divides_keys:
         masters = slot_masters(context, mode)

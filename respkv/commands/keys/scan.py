@@ -1,4 +1,4 @@
-"""Commands on all keys of a database. Of the spread one they may cover only what this node leads: see `PortMode`."""
+"""Commands on all keys of a database. In the distributed one they may cover only what this node leads (`PortMode`)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from respkv.commands.keys import on_leader
 from respkv.commands.keys.key_counts import count_keys, estimate_sizes
 from respkv.commands.keys.listings import PIECE_ROWS_MAX, RANDOM_ROWS, SPAN_ROWS_MAX
 from respkv.commands.keys.pages import Page
-from respkv.commands.keys.partition_walk import Walk, partitions_in_scope, spread_in_scope
+from respkv.commands.keys.partition_walk import Walk, distributed_in_scope, partitions_in_scope
 from respkv.commands.shared.cursors import cursor_of, parse_position
 from respkv.commands.shared.options import parse_mode
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, parse_pattern, parse_scan, scan_reply
@@ -225,7 +225,7 @@ def _flush(request: Request, databases: Sequence[int]) -> Steps:
 def _flush_keys(request: Request, databases: Sequence[int]) -> Steps:
     cluster = request.context.cluster
     databases = yield from _empty_linearizable(request, databases)
-    pending = dict.fromkeys(spread_in_scope(request), 0)
+    pending = dict.fromkeys(distributed_in_scope(request), 0)
     if 0 in databases and cluster.is_distributed and len(pending) < cluster.ring.size:
         # A flush stamp removes everything. To remove a part of the keys, delete each of them.
         request.context.archiving.note_flush(0)
@@ -260,7 +260,7 @@ def _empty_linearizable(request: Request, databases: Sequence[int]) -> Generator
 def _delete_all(request: Request, prefix: bytes) -> Generator[Step, Any, None]:
     """Delete the keys of a linearizable database through its leader. A flush stamp is no decided write."""
     layout = request.context.store.layout
-    partitions = layout.partitions_behind(prefix) if is_single_leader(prefix) else spread_in_scope(request)
+    partitions = layout.partitions_behind(prefix) if is_single_leader(prefix) else distributed_in_scope(request)
     yield from pass_barrier(request, partitions)
     request.context.archiving.note_flush(database_of(prefix))
     walk, pending = Walk(request), dict.fromkeys(partitions, 0)

@@ -1,8 +1,8 @@
 """SORT.
 
-With BY or GET it reads further keys. In the spread database they have other leaders, so it runs on copies then (see
-`engine.plans.cross_partition`). In one that is together it starts again on the leader once the replicas were asked
-about these keys, as a script does.
+With BY or GET it reads further keys. In the distributed database they have other leaders, so it runs on copies then
+(see `engine.plans.cross_partition`). In a single-leader database, it starts again on the leader once the replicas were
+asked about these keys, as a script does.
 """
 
 from __future__ import annotations

@@ -66,7 +66,7 @@ def count_databases(request: Request) -> Generator[Step, Any, dict[int, int]]:
 def _numbers(context: Context) -> range:
     """Return the databases of the ring. Earlier formats have one, and a node without a cluster has none."""
     ring = context.cluster.ring
-    return range(0 if not ring.epoch else DATABASES if ring.together_count else 1)
+    return range(0 if not ring.epoch else DATABASES if ring.single_leader_count else 1)
 
 
 def database_ranges(context: Context) -> list[range]:

@@ -48,7 +48,7 @@ def stand_in(context: Context, wanted: NodeId, *, partition: int, among: Collect
 
 
 def slot_masters(context: Context, mode: PortMode) -> Sequence[NodeId]:
-    """Return for each partition of the spread database the node that clients of a mode see as its master."""
+    """Return for each partition of the distributed database the node that clients of a mode see as its master."""
     table = context.coordinator.table
     ports = offered_ports(context, SHARD) if mode.kind == SHARD else None
     detours = context.linearizable.detours if table.ring.shards else {}

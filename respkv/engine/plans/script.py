@@ -32,7 +32,7 @@ from typing import Final, NoReturn
 
 from respkv import formats
 from respkv.config.command_names import is_known_command, why_left_out
-from respkv.databases import SHARDED, SPREAD, database_of, is_sharded, is_single_leader, shown, stored
+from respkv.databases import DISTRIBUTED, SHARDED, database_of, is_sharded, is_single_leader, shown, stored
 from respkv.engine.acl import check_in_script, is_allowed_in_script
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
@@ -114,7 +114,7 @@ class _Allowed:
     def __init__(self, command: Command, run: Run, *, refusal: str) -> None:
         self.command = command
         self.refusal = refusal
-        """Why it is not allowed in the spread database, or empty."""
+        """Why it is not allowed in the distributed database, or empty."""
         self.run = run
         self.words_min = abs(command.arity)
         self.words_max = command.arity if command.arity >= 0 else sys.maxsize
@@ -133,7 +133,7 @@ def script_node_of(context: Context) -> ScriptNode:
         monitors=context.monitors,
         sketches=context.heat.sketches,
         home_of=context.store.layout.home_of,
-        prefix_of_spread=lambda: SHARDED if context.cluster.ring.shards else SPREAD,
+        prefix_of_distributed=lambda: SHARDED if context.cluster.ring.shards else DISTRIBUTED,
         names=HeldNames(context.store, is_behind=lambda: context.me in context.live.behind()),
         receivers=context.subscriptions.receivers,
         check_room=context.executor.runner.check_room,
@@ -265,7 +265,7 @@ class ScriptRun(Caller):
                 # Other commands may wait for one of the keys.
                 raise NotReadyError
             asked = declared[:1]
-        self._known = db.begin_script(asked, SPREAD if asked else scripts.node.prefix_of_spread())
+        self._known = db.begin_script(asked, DISTRIBUTED if asked else scripts.node.prefix_of_distributed())
         self._prefix = db.prefix
         self._ready = asked
         """The keys that the script may use."""
@@ -350,7 +350,7 @@ class ScriptRun(Caller):
             if not allowed.words_min <= len(words) <= allowed.words_max:
                 raise ClientError("Wrong number of args calling Redis command from script")
             if allowed.refusal and not is_single_leader(self._prefix):
-                self._check_in_spread(allowed)
+                self._check_in_distributed(allowed)
             if self._scripts.caller:
                 self._scripts.node.check_caller(self._scripts.caller, allowed.command, words, database_of(self._prefix))
             return self._call(allowed, words, resp)
@@ -359,7 +359,7 @@ class ScriptRun(Caller):
         except RefusalError as refusal:
             self.refuse(refusal)
 
-    def _check_in_spread(self, allowed: _Allowed) -> None:
+    def _check_in_distributed(self, allowed: _Allowed) -> None:
         """Refuse a command that needs keys of other leaders. In shards, SORT checks the slots of its patterns."""
         if not is_sharded(self._prefix):
             raise RefusalError(allowed.refusal + ONE_REDIS)
@@ -568,7 +568,7 @@ def with_permissions(client: Client | None, command: Command, words: list[bytes]
 def run_without_leader(request: Request, command: Command) -> Steps:
     """Run a script that declares no keys, or refuse one whose keys are in several partitions.
 
-    It runs here until it uses a key, and then starts again on the leader of that key. In a database that is together,
+    It runs here until it uses a key, and then starts again on the leader of that key. In a single-leader database,
     only one with a wrong number of keys comes here: the others go to its leader at once.
     """
     if command.keys.of(request.words):

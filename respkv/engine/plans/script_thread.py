@@ -135,7 +135,7 @@ class _LongScript:
         self._token = token
         self._started = request.context.turn.now
         self.keys = list(dict.fromkeys(command.keys.of(request.words) or filter(is_single_leader, [request.prefix])))
-        """All are together. The first one tells the script its database."""
+        """All have the same home. The first one tells the script its database."""
         self.keeps_reservation = is_linearizable(self.keys[0] if self.keys else request.prefix)
         """Whether it has reserved its whole group, so that it can take further keys without a deadlock."""
         self.listing: bytes | None = None

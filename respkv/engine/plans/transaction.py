@@ -1,7 +1,7 @@
 """Run the commands of a transaction.
 
-If all keys of a transaction are together, it runs as one step on their leader, like a script: isolated, and
-with a single write. `together` decides that.
+If all keys of a transaction have the same home, it runs as one step on their leader, like a script: isolated, and
+with a single write. `keys_of_one_step` decides that.
 
 Otherwise EXEC checks the quorums of all keys first, then starts all commands in one turn, in order for each key, and
 replies when all of them are done. Other clients may read and write in between. EXEC reads the watched keys again and
@@ -37,7 +37,7 @@ from respkv.versions.records import identity, is_visible
 
 Watched = tuple[bytes, bool]
 """The version of a key, and whether the key exists."""
-TOGETHER_MAX: Final = 100_000
+ONE_STEP_COMMANDS_MAX: Final = 100_000
 """The most commands that run as one step. They take about as long as a script may take."""
 TOO_LONG: Final = ClientError(
     "its replies are longer than client-output-buffer-limit allows; read less at a time",
@@ -61,13 +61,13 @@ def has_write(queued: Queued) -> bool:
     return any(command.is_write for command, _ in queued)
 
 
-def together(context: Context, prefix: bytes, queued: Queued, watched: Mapping[bytes, Watched]) -> list[bytes]:
+def keys_of_one_step(context: Context, prefix: bytes, queued: Queued, watched: Mapping[bytes, Watched]) -> list[bytes]:
     """Return the keys of a transaction if it can run as one step on their leader, or nothing if it cannot.
 
     `queued` has the stored names of the keys.
     """
     coordinator = context.coordinator
-    if len(queued) > TOGETHER_MAX:
+    if len(queued) > ONE_STEP_COMMANDS_MAX:
         return []
     keys: dict[bytes, None] = dict.fromkeys(watched) if watched else {}
     for entry, words in queued:
@@ -95,7 +95,7 @@ def together(context: Context, prefix: bytes, queued: Queued, watched: Mapping[b
     return [*keys] if len(keys) == 1 or len({layout.home_of(key) for key in keys}) == 1 else []
 
 
-def execute_together(request: Request, queued: Queued, watched: Mapping[bytes, Watched], keys: list[bytes]) -> Steps:
+def execute_as_one_step(request: Request, queued: Queued, watched: Mapping[bytes, Watched], keys: list[bytes]) -> Steps:
     """Run a transaction as one step. Returns APART if its leader cannot do that."""
     context, client = request.context, request.connection
     started = context.turn.now

@@ -109,7 +109,7 @@ class Mix:
         return count > 0 and routes.routes[store.partition(self._lines[0][1])].quorum.n > 1
 
     def send(self, on_done: Callable[[Mix], None]) -> None:
-        """Start one job for each group of keys that are together. `on_done` may be called at once."""
+        """Start one job for each group of keys with the same home. `on_done` may be called at once."""
         dispatcher, client = self._dispatcher, self._client
         layout = dispatcher.coordinator.store.layout
         by_home: dict[int, list[int]] = {}

@@ -24,7 +24,7 @@ from respkv.placement.slots import SLOT_COUNT, key_slot
 def is_redirected(client: Client) -> bool:
     """Return whether a client gets MOVED and CLUSTERDOWN. The commands of an EXEC that has begun never do.
 
-    Nor does a database that is together, because it has no slots.
+    Nor does a single-leader database, because it has no slots.
     """
     return (
         client.mode.redirects

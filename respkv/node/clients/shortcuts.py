@@ -208,7 +208,7 @@ class Shortcuts:
         )
 
     def admit_transaction(self, client: Client, queued: Queued, keys: list[bytes]) -> bool:
-        """Return whether EXEC may take the quick way. `keys` are those that `plans.transaction.together` returns."""
+        """Return whether EXEC may take the quick way. `keys` come from `plans.transaction.keys_of_one_step`."""
         if not keys or client.watched or client.transaction_failed:
             return False
         may_write = False

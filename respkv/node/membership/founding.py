@@ -182,7 +182,7 @@ class Founding:
             is_distributed=cluster.is_distributed,
             machines=machines,
         )
-        if ring.together_count:
+        if ring.single_leader_count:
             has_shards = ring.is_distributed and formats.SHARDS.is_in(number)
             switched = [
                 each for each in cluster.settings.linearizable() if each or has_shards or not ring.is_distributed

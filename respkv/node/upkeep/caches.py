@@ -215,7 +215,7 @@ class Caches:
     def _led_in(self, databases: int) -> list[int]:
         """Return the partitions of some databases that this node leads, without the hidden ones of shards."""
         layout, is_distributed = self._local.store.layout, self._local.cluster.is_distributed
-        unused = layout.together(0) if is_distributed else range(layout.ring_size)
+        unused = layout.single_leader_partitions(0) if is_distributed else range(layout.ring_size)
         led = [each for each in self._led if each < layout.shards_start and each not in unused]
         return [each for each in led if databases >> layout.database(each) & 1]
 

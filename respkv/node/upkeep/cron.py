@@ -145,7 +145,7 @@ class Cron:
                 self._announce()
 
     def _publish_sizes(self) -> None:
-        """Leave out the copies of spread partitions that this node keeps as a fallback, or has yet to clean up.
+        """Leave out the copies of distributed partitions that this node keeps as a fallback, or has yet to clean up.
 
         Readers scale the size by this node's share of the ring, which does not include them.
         """
@@ -160,8 +160,8 @@ class Cron:
                 continue
             held = [number for each in ranges for number in each if number >= ring_size or table.holds[number]]
             filled = [number for number in held if counts.live[number]]
-            spread = [] if unread_keys else [number for number in held if number < ring_size]
-            led = [number for number in spread if table.first_live[number] == self._me]
+            distributed = [] if unread_keys else [number for number in held if number < ring_size]
+            led = [number for number in distributed if table.first_live[number] == self._me]
             details = published.SizeDetails(
                 expires=sum(map(counts.awaiting_expiry_count, filled)),
                 subexpiry=sum(map(counts.with_deadlines_count, filled)),

@@ -64,7 +64,7 @@ class Quota:
 
 
 class _Deletion(Job):
-    """Evicts keys that are together."""
+    """Evicts keys that have the same home."""
 
     __slots__ = ("_then", "quota")
 
@@ -229,7 +229,7 @@ class Eviction:
         for key in victims:
             by_home.setdefault(self._store.layout.home(self._chosen[key][0]), []).append(key)
         pieces = self._operations.coordinator.load_queue.pieces
-        for keys in [piece for together in by_home.values() for piece in pieces(together)]:
+        for keys in [piece for of_home in by_home.values() for piece in pieces(of_home)]:
             job = _Deletion(self._evict, keys, quota=quota, then=self._ended)
             self._under_way_count += len(keys)
             try:

@@ -127,7 +127,7 @@ class Backups(Programs):
 
     def _databases(self) -> list[int]:
         scenario = self.world.scenario
-        if not all(node.cluster.ring.together_count for _, node in self.world.nodes()):
+        if not all(node.cluster.ring.single_leader_count for _, node in self.world.nodes()):
             return [0]
         others = (scenario.linearizable, scenario.emptied, scenario.flushed, scenario.searched, scenario.stocked)
         streamed = (STREAMS, FOLLOWED) if scenario.has_streams else ()

@@ -151,7 +151,7 @@ class GrayRun:
         return [self._leader(process, database, tag) for database, own in tags.items() for tag in own]
 
     def _choose_victim(self) -> None:
-        """Mostly take the leader of linearizable keys. Every node leads some keys of a spread database."""
+        """Mostly take the leader of linearizable keys. Every node leads some keys of a distributed database."""
         leader = self._leader(self._peer, self._linearizable, TAGS[0])
         if self._rng.random() < 0.8:
             self._near.sort(key=lambda each: each.me != leader or not formats.FAILOVERS.is_in(each.newest_format))

@@ -22,7 +22,7 @@ from respkv.simulation.scenario import Scenario
 SHARD_COUNTS: Final = (1, 2, 2, 4, 4, 4, 8, 16)
 SWITCHING_RATIO: Final = 0.6
 """The share of the seeds with shards and changes of kind in which database 0 is the one that changes."""
-TOGETHER, CACHE = 1, 2
+SINGLE_LEADER, CACHE = 1, 2
 
 
 def mixed_with_shards(scenario: Scenario) -> Scenario:
@@ -33,7 +33,7 @@ def mixed_with_shards(scenario: Scenario) -> Scenario:
     scenario = replace(
         scenario.configured({}, without={"cluster-enabled"}),
         shards=rng.choice(SHARD_COUNTS),
-        databases=tuple(sorted({TOGETHER, *scenario.databases} - {0})),
+        databases=tuple(sorted({SINGLE_LEADER, *scenario.databases} - {0})),
         cache=None if scenario.cache is None else CACHE,
         # The clients of the shards take the place of the others.
         clients=scenario.clients // 2,

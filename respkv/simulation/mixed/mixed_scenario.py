@@ -36,8 +36,8 @@ from respkv.simulation.seeds import (
 
 RATIOS: Final = {
     **dict.fromkeys(Feature, 0.35),
-    Feature.SPREAD: 0.6,
-    Feature.TOGETHER: 0.6,
+    Feature.DISTRIBUTED: 0.6,
+    Feature.SINGLE_LEADER: 0.6,
     Feature.LARGE_COLLECTIONS: 0.5,
     Feature.LONG_SCRIPTS: 0.45,
     Feature.ABSENCE: 0.15,
@@ -60,7 +60,7 @@ FAULTS: Final = ("kill", "kill", "term", "power", "full", "stop", "slow-disk", "
 NETWORK_FAULTS: Final = ("cut", "isolate", "reset", "slow-link")
 MIXED_KINDS: Final = (*(kind for kind in KINDS if kind != "collected"), "scores", "scores", "groups", "groups")
 """The kind `collected` is left out, because scripts would round its large numbers."""
-TOGETHER, CACHE, LINEARIZABLE, EMPTIED, FLUSHED = 1, 2, 3, 4, 5
+SINGLE_LEADER, CACHE, LINEARIZABLE, EMPTIED, FLUSHED = 1, 2, 3, 4, 5
 SEARCHED: Final = 6
 SLICED: Final = 8
 """The numbers of the databases."""
@@ -82,8 +82,8 @@ def draw_features(seed: int, *, forced: Collection[Feature] = ()) -> frozenset[F
     drawn = {each for each in Feature if each in forced or random.Random(f"{each} {seed}").random() < RATIOS[each]}
     if seed < FIRST_STREAM_SEED and Feature.CHANGE_STREAMS not in forced:
         drawn.discard(Feature.CHANGE_STREAMS)
-    # Database 0 is always either spread or together.
-    return frozenset(drawn if Feature.SPREAD in drawn else drawn | {Feature.TOGETHER})
+    # Database 0 is always either distributed or single-leader.
+    return frozenset(drawn if Feature.DISTRIBUTED in drawn else drawn | {Feature.SINGLE_LEADER})
 
 
 def draw_mixed(seed: int, *, forced: Collection[Feature] = (), without: Collection[Feature] = ()) -> Scenario:
@@ -172,10 +172,10 @@ def _directives(rng: random.Random, features: Collection[Feature]) -> dict[str, 
 
 def _with_databases(scenario: Scenario, rng: random.Random) -> Scenario:
     features, databases = scenario.features, [0]
-    if Feature.SPREAD not in features:
+    if Feature.DISTRIBUTED not in features:
         scenario = scenario.configured({"cluster-enabled": "no"})
-    elif Feature.TOGETHER in features:
-        databases.append(TOGETHER)
+    elif Feature.SINGLE_LEADER in features:
+        databases.append(SINGLE_LEADER)
     if Feature.EVICTION in features:
         databases.append(CACHE)
         scenario = replace(scenario, cache=rng.choice((0, CACHE, CACHE)))

@@ -134,7 +134,7 @@ class UniqueKeys(Programs):
         if database in node.cluster.ring.linearizable:
             world.effects.note(Feature.LINEARIZABLE if database else Feature.SHARDS, request.replied)
         elif not database:
-            world.effects.note(Feature.SPREAD, request.replied)
+            world.effects.note(Feature.DISTRIBUTED, request.replied)
 
     # --- Commands with keys in several homes.
 
@@ -188,7 +188,7 @@ class UniqueKeys(Programs):
         if Feature.LONG_SCRIPTS in scenario.features:
             packets += [[[b"EVAL", prolonged(script, rng), b"1", key, *words]]] * 3
         if not database:
-            # A plain SET in the spread database has no leader that could refuse it, and may go to fallbacks.
+            # A plain SET in the distributed database has no leader that could refuse it, and may go to fallbacks.
             packets += [[[b"SET", key, b"1"]]] * len(packets)
         yield from self._write(database, key, rng.choice(packets))
 

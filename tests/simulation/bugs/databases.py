@@ -40,7 +40,7 @@ def flush_reaches_another_database() -> list[Patch]:
     **NEIGHBOURS,
 )
 def script_split_between_two_writes() -> list[Patch]:
-    """In a database that is together, the second account of a transfer leaves in a later write."""
+    """In a single-leader database, the second account of a transfer leaves in a later write."""
     lead, take = Writes.lead, Writes.take
     waiting: defaultdict[Writes, list[tuple[float, list[bytes]]]] = defaultdict(list)
 

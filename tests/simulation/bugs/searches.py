@@ -32,7 +32,7 @@ def lagging_replica_is_asked() -> list[Patch]:
     return [(coverage, "choose", choose), (IndexServer, "_wait_for_peers", _at_once)]
 
 
-@bug("partition is counted twice", features={Feature.INDEXES, Feature.SPREAD})
+@bug("partition is counted twice", features={Feature.INDEXES, Feature.DISTRIBUTED})
 def partition_is_counted_twice() -> list[Patch]:
     """A node that is asked in place of another one also answers for the partitions that it leads."""
     usual = coverage.choose
@@ -47,7 +47,7 @@ def partition_is_counted_twice() -> list[Patch]:
     return [(coverage, "choose", choose)]
 
 
-@bug("partition is not counted", features={Feature.INDEXES, Feature.SPREAD})
+@bug("partition is not counted", features={Feature.INDEXES, Feature.DISTRIBUTED})
 def partition_is_not_counted() -> list[Patch]:
     """A partition is left out if its leader refuses or fails."""
     usual = coverage.choose

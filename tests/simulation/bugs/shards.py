@@ -1,4 +1,4 @@
-"""Planted bugs in a database with shards: where it could pass for an available one, or for one that is together."""
+"""Planted bugs in a database with shards: where it could pass for an available or a single-leader database."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from respkv.backup.cut import ConsistentCut
 from respkv.consensus.acceptor import Acceptor
-from respkv.databases import DATABASES, SPREAD, is_hidden, is_linearizable, is_single_leader, shown
+from respkv.databases import DATABASES, DISTRIBUTED, is_hidden, is_linearizable, is_single_leader, shown
 from respkv.engine.context import Request
 from respkv.engine.plans import script
 from respkv.engine.table import find_with_subcommand
@@ -30,19 +30,19 @@ from tests.simulation.bug import Patch, bug
 
 @bug("cut without the proposals of shards")
 def cut_without_the_proposals_of_shards() -> list[Patch]:
-    """A cut applies only the proposals of databases that are together."""
+    """A cut applies only the proposals of single-leader databases."""
     proposed_in = ConsistentCut._proposed_in
 
-    def only_together(self: ConsistentCut, partition: int, block: Any) -> Any:
+    def only_single_leader(self: ConsistentCut, partition: int, block: Any) -> Any:
         return {} if partition >= self.ring.layout.shards_start else proposed_in(self, partition, block)
 
-    return [(ConsistentCut, "_proposed_in", only_together)]
+    return [(ConsistentCut, "_proposed_in", only_single_leader)]
 
 
 @bug("script without keys leaves the shards")
 def script_without_keys_leaves_the_shards() -> list[Patch]:
     """A script that declares no key gets the prefix of the available database 0."""
-    return [(script, "SHARDED", SPREAD)]
+    return [(script, "SHARDED", DISTRIBUTED)]
 
 
 @bug("MGET across slots reads stores")
@@ -75,7 +75,7 @@ def partitions_of_a_shard_have_own_orders() -> list[Patch]:
 
 @bug("linearizable keys land in shards")
 def linearizable_keys_land_in_shards() -> list[Patch]:
-    """The keys of a linearizable database that is together get the partitions of their slots."""
+    """The keys of a linearizable single-leader database get the partitions of their slots."""
     partition = Layout.partition
 
     def by_slot(self: Layout, key: bytes) -> int:

@@ -90,7 +90,7 @@ function drawNode({ node, turn }, { isNamed, group, isChosen, rank, choose }) {
 }
 
 // `chosen` is the id of a node or null, `found` the reply about a key or null.
-// `databases` is null unless the ring has no spread keys.
+// `databases` is null unless the ring has no distributed database.
 export function drawRing(place, { nodes, copies, holders, databases, separated, chosen, found, choose, rankOf }) {
   const hasRegions = new Set(nodes.map((node) => node.region)).size > 1, groupOf = (node) => hasRegions ? node.region : node.zone;
   const places = placesOf(nodes), shown = found ? undefined : nodeOf(chosen);
