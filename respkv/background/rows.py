@@ -50,29 +50,31 @@ def rows_below(rows: Rows, end: int | None) -> Rows:
 class HashOrder:
     """The sorted keys of one partition. Keys that have been unloaded from memory remain in it."""
 
-    def __init__(self, shard: Mapping[bytes, bytes], *, removals: int) -> None:
+    def __init__(self, records: Mapping[bytes, bytes], *, removals: int) -> None:
         """Start empty. `removals` counts the keys that were ever removed from the partition."""
-        self._shard = shard
+        self._records = records
         self.removals = removals
         self.absorbed = 0
         """How many keys of the dictionary have been added, from the first on."""
         self.used_at = 0.0
-        self._bits = (len(shard) // BUCKET_KEYS).bit_length()
+        self._bits = (len(records) // BUCKET_KEYS).bit_length()
         self._buckets: list[list[tuple[int, bytes]]] = [[] for _ in range(1 << self._bits)]
         self._unsorted: set[int] = set()
 
-    def is_of(self, shard: Mapping[bytes, bytes], *, removals: int) -> bool:
+    def is_of(self, records: Mapping[bytes, bytes], *, removals: int) -> bool:
         return (
-            self._shard is shard and self.removals == removals and len(shard) <= GROWTH_MAX * BUCKET_KEYS << self._bits
+            self._records is records
+            and self.removals == removals
+            and len(records) <= GROWTH_MAX * BUCKET_KEYS << self._bits
         )
 
     def absorb(self, keys_max: int) -> bool:
         """Add up to `keys_max` keys. Returns whether none are missing now."""
-        missing = len(self._shard) - self.absorbed
+        missing = len(self._records) - self.absorbed
         if not missing:
             return True
         buckets, unsorted, shift = self._buckets, self._unsorted, 64 - self._bits
-        for key in islice(self._shard, self.absorbed, self.absorbed + keys_max):
+        for key in islice(self._records, self.absorbed, self.absorbed + keys_max):
             place = xxh64_intdigest(key)
             buckets[place >> shift].append((place, key))
             unsorted.add(place >> shift)
@@ -181,12 +183,12 @@ class RowReader:
         return next((order.used_at + ORDER_KEPT_S for order in self._orders.values()), math.inf)
 
     def _order(self, partition: int) -> HashOrder:
-        shard, removals = self._store.records(partition), self._store.removals[partition]
+        records, removals = self._store.records(partition), self._store.removals[partition]
         order = self._orders.pop(partition, None)
-        if order is None or not order.is_of(shard, removals=removals):
+        if order is None or not order.is_of(records, removals=removals):
             if len(self._orders) >= ORDERS_MAX:
                 del self._orders[next(iter(self._orders))]
-            order = HashOrder(shard, removals=removals)
+            order = HashOrder(records, removals=removals)
         self._orders[partition] = order
         order.used_at = self._turn.now
         return order
@@ -196,14 +198,14 @@ class RowReader:
 
         A record in memory already includes what the tables have. Both lists are sorted, and memory seldom adds a key.
         """
-        shard, flush_stamp = self._store.records(partition), self._store.flush_stamps[partition]
+        records, flush_stamp = self._store.records(partition), self._store.flush_stamps[partition]
         if self._store.elements.stored.is_paging:
             found = [(key, identity(record) if is_root(record) else record) for key, record in found]
         merged = dict(rows_below(found, end))
         found_count = len(merged)
         for key, record in rows_below(kept, end):
-            merged[key] = record if key in shard else merge(record, merged.get(key, b""))
+            merged[key] = record if key in records else merge(record, merged.get(key, b""))
         keys = list(merged)
         if len(keys) > found_count:
             keys.sort(key=lambda key: (xxh64_intdigest(key), key))
-        return [(key, record) for key in keys if (record := shard.get(key, merged[key])) and record >= flush_stamp]
+        return [(key, record) for key in keys if (record := records.get(key, merged[key])) and record >= flush_stamp]

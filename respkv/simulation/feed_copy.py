@@ -42,7 +42,7 @@ class FeedCopy:
         self._report = report
         self._records: dict[bytes, bytes] = {}
         """The copy: whole records. Only the feed changes it."""
-        self._shards: list[dict[bytes, bytes]] = [{} for _ in store.partitions]
+        self._partitions: list[dict[bytes, bytes]] = [{} for _ in store.partitions]
         self._open: dict[bytes, tuple[Any, ...]] = {}
         """The store's dictionaries and open collections, as they were when they last equalled the copy."""
         self._checks_count = 0
@@ -64,7 +64,7 @@ class FeedCopy:
     def on_changes(self, changes: list[Change]) -> None:
         opened = self._store.elements.view()
         for partition, key, record in changes:
-            whole = self._shards[partition][key] = record
+            whole = self._partitions[partition][key] = record
             if record and key in opened:
                 whole, self._open[key] = record_of(opened[key], self._disk), _snapshot(opened[key], self._disk)
             self._records[key] = without_flushed(whole, self._store.flush_stamps[partition])
@@ -73,7 +73,7 @@ class FeedCopy:
 
     def check(self) -> None:
         store = self._store
-        if not self._checks_count % self._period and store.partitions != self._shards:
+        if not self._checks_count % self._period and store.partitions != self._partitions:
             self._compare(list(self._replaced_keys()))
         opened = store.elements.view()
         if opened or self._open:
@@ -88,11 +88,11 @@ class FeedCopy:
 
     def _replaced_keys(self) -> Iterator[bytes]:
         """Yield the keys that were added, removed or changed in the store without a report in the feed."""
-        for shard, checked in zip(self._store.partitions, self._shards, strict=True):
-            if shard != checked:
-                yield from sorted({key for key, _ in shard.items() ^ checked.items()})
+        for records, checked in zip(self._store.partitions, self._partitions, strict=True):
+            if records != checked:
+                yield from sorted({key for key, _ in records.items() ^ checked.items()})
                 checked.clear()
-                checked.update(shard)
+                checked.update(records)
 
     def _audit(self) -> None:
         """Compare the keys that only the copy or the tables have. They cannot change while they are not in memory."""

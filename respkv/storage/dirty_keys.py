@@ -15,7 +15,7 @@ from respkv.versions.records import ABSENT
 
 
 class DirtyKeys:
-    """The dirty keys of a store. Lists have one item per partition; `shard` is the store's dictionary for it."""
+    """The dirty keys of a store. Lists have one item per partition; `records` is the store's dictionary for it."""
 
     __slots__ = ("_above", "_frozen", "_frozen_counts", "_new_counts", "_noted_before", "listed", "noted_total")
 
@@ -24,8 +24,8 @@ class DirtyKeys:
         self._new_counts: list[int] = [0] * partitions_count
         self._frozen: list[dict[bytes, None]] = [{} for _ in range(partitions_count)]
         self._frozen_counts: list[int] = [0] * partitions_count
-        """`_frozen` and `_frozen_counts` are the `listed` and `_new_counts` of the freeze in progress. In a shard, the
-        new keys of that freeze come before the keys that were added later."""
+        """`_frozen` and `_frozen_counts` are the `listed` and `_new_counts` of the freeze in progress. In `records`,
+        the new keys of that freeze come before the keys that were added later."""
         self._above = ABSENT
         """Keys with records above this are dirty already. A comparison is cheaper than adding the key again."""
         self.noted_total = 0
@@ -52,11 +52,11 @@ class DirtyKeys:
         if record > self._above:
             self._above = ceiling_of(record)
 
-    def list_new(self, partition: int, shard: dict[bytes, bytes]) -> None:
+    def list_new(self, partition: int, records: dict[bytes, bytes]) -> None:
         """List the new keys of a partition by name, so that their positions in the dictionary no longer matter."""
         new_count, frozen_count = self._new_counts[partition], self._frozen_counts[partition]
         if new_count or frozen_count:
-            last = list(islice(reversed(shard), new_count + frozen_count))
+            last = list(islice(reversed(records), new_count + frozen_count))
             self.listed[partition].update(dict.fromkeys(reversed(last[:new_count])))
             self._frozen[partition].update(dict.fromkeys(reversed(last[new_count:])))
             self._new_counts[partition] = self._frozen_counts[partition] = 0
@@ -66,9 +66,9 @@ class DirtyKeys:
         self._noted_before += sum(self._new_counts)
         self._new_counts, self._frozen_counts = [0] * len(self.listed), [0] * len(self.listed)
 
-    def has(self, partition: int, key: bytes, shard: dict[bytes, bytes]) -> bool:
-        if key in shard:
-            self.list_new(partition, shard)
+    def has(self, partition: int, key: bytes, records: dict[bytes, bytes]) -> bool:
+        if key in records:
+            self.list_new(partition, records)
         return key in self.listed[partition] or key in self._frozen[partition]
 
     def all_listed(self, partition: int) -> list[bytes]:
@@ -86,12 +86,12 @@ class DirtyKeys:
         self._above = ceiling_of(newest)
         self._noted_before = self.noted_total
 
-    def frozen_keys(self, partition: int, shard: dict[bytes, bytes]) -> list[bytes]:
+    def frozen_keys(self, partition: int, records: dict[bytes, bytes]) -> list[bytes]:
         listed, count = self._frozen[partition], self._frozen_counts[partition]
         if not count:
             return list(listed)
         later_count = self._new_counts[partition]
-        new = list(islice(reversed(shard), later_count, later_count + count))
+        new = list(islice(reversed(records), later_count, later_count + count))
         new.reverse()
         return [key for key in new if key not in listed] + list(listed) if listed else new
 

@@ -143,11 +143,16 @@ class LargeKeys:
     """The candidates of a store."""
 
     def __init__(
-        self, layout: Layout, shards: list[dict[bytes, bytes]], *, flush_stamps: list[bytes], elements: OpenCollections
+        self,
+        layout: Layout,
+        partitions: list[dict[bytes, bytes]],
+        *,
+        flush_stamps: list[bytes],
+        elements: OpenCollections,
     ) -> None:
         """All arguments belong to the store, which changes them in place."""
         self._layout = layout
-        self._shards = shards
+        self._partitions = partitions
         self._flush_stamps = flush_stamps
         self._elements = elements
         self._groups: dict[bytes, Group] = {}
@@ -265,7 +270,7 @@ class LargeKeys:
     def size_of(self, key: bytes, now_ms: int) -> Size | None:
         """Return the present size of a candidate, or None if clients do not see it."""
         partition = self._layout.partition(key)
-        record = self._shards[partition].get(key)
+        record = self._partitions[partition].get(key)
         size = self._sizes.get(key) if record is None else self._size_in_memory(key, record)
         if size is None or size.expires_ms <= now_ms or size.version < self._flush_stamps[partition]:
             return None

@@ -55,12 +55,12 @@ no others."""
 
 
 class Residency:
-    """The state of one store. It reads the store's dictionaries (`shards`), and never changes them."""
+    """The state of one store. It reads the store's dictionaries (`partitions`), and never changes them."""
 
     def __init__(
         self,
         layout: Layout,
-        shards: list[dict[bytes, bytes]],
+        partitions: list[dict[bytes, bytes]],
         *,
         dirty: DirtyKeys,
         elements: OpenCollections,
@@ -69,7 +69,7 @@ class Residency:
     ) -> None:
         self._summarized = summarized
         self._layout = layout
-        self._shards = shards
+        self._partitions = partitions
         self._dirty = dirty
         self._elements = elements
         self._key_counts = key_counts
@@ -260,17 +260,17 @@ class Residency:
 
     def is_on_its_way(self, partition: int, key: bytes) -> bool:
         """Return whether a key is dirty: the tables may lack its latest change."""
-        return self._dirty.has(partition, key, self._shards[partition])
+        return self._dirty.has(partition, key, self._partitions[partition])
 
     def next_filled(self, partition: int) -> int:
         """Return the next partition that has records in memory, or the same one if no other has any.
 
         The second case checks all partitions, so callers do not repeat the call. It happens when indexes fill memory.
         """
-        shards = self._shards
-        for _ in range(len(shards)):
-            partition = (partition + 1) % len(shards)
-            if shards[partition]:
+        partitions = self._partitions
+        for _ in range(len(partitions)):
+            partition = (partition + 1) % len(partitions)
+            if partitions[partition]:
                 break
         return partition
 
@@ -289,7 +289,7 @@ class Residency:
 
     def _unused(self, partition: int, spared_until: int) -> Iterator[bytes]:
         bits = self.reference_bits
-        for key, record in self._shards[partition].items():
+        for key, record in self._partitions[partition].items():
             if bits.cleared_total >= spared_until or not bits.clear(record):
                 yield key
 
@@ -297,8 +297,8 @@ class Residency:
         """Return the dead keys among `keys`, each once. Returns none while dead keys may not leave memory."""
         if not self.unloads_dead or not self.is_prepared():
             return []
-        shard = self._shards[partition]
-        return [key for key in dict.fromkeys(keys) if self.is_dead(key, shard.get(key, ABSENT))]
+        records = self._partitions[partition]
+        return [key for key in dict.fromkeys(keys) if self.is_dead(key, records.get(key, ABSENT))]
 
     def victims(
         self, partition: int, candidates: Iterable[bytes], *, keep: Container[bytes], count_max: int
@@ -333,7 +333,7 @@ class Residency:
         """
         if not self._newly_absent:
             return 0
-        absent = [entry for entry in self._newly_absent if self._shards[entry[0]].get(entry[1]) == ABSENT]
+        absent = [entry for entry in self._newly_absent if self._partitions[entry[0]].get(entry[1]) == ABSENT]
         self._newly_absent.clear()
         self.note_deleted(absent)
         return len(absent)
@@ -356,7 +356,7 @@ class Residency:
         """
         partition, key = self._absent.popleft()
         self._absent_bytes -= len(key)
-        if self._shards[partition].get(key) != ABSENT:
+        if self._partitions[partition].get(key) != ABSENT:
             return None
         if self.is_on_its_way(partition, key) or key in keep:
             self.note_deleted([(partition, key)])

@@ -64,8 +64,8 @@ def load_blocking(store: Store, key: bytes) -> bool:
 
 def loaded(store: Store, partition: int, key: bytes, record: bytes | None) -> None:
     """Add the result of a load to memory, unless the key is there already. `record` is None if it has no row."""
-    shard = store.partitions[partition]
-    if key in shard:
+    records = store.partitions[partition]
+    if key in records:
         return
     if record is not None and is_root(record):
         _load_root(store, partition, key, record)
@@ -137,11 +137,11 @@ def startup_scan(
     store: Store, partition: int, rows: list[tuple[bytes, bytes]], next_hash: int | None, *, memory_bytes_max: int
 ) -> None:
     """Count the next unread rows of a partition, which end before `next_hash`. The rows must be up to date."""
-    shard, flush_stamp, counts = store.partitions[partition], store.flush_stamps[partition], store.key_counts
+    records, flush_stamp, counts = store.partitions[partition], store.flush_stamps[partition], store.key_counts
     keys_before, bytes_before = counts.live[partition], counts.live_bytes[partition]
     bytes_max = store.residency.startup_scan_bytes_max(memory_bytes_max)
     for key, record in rows:
-        if key in shard:
+        if key in records:
             continue
         if is_root(record):
             _startup_scan_root(store, partition, key, record, memory_bytes_max=bytes_max)

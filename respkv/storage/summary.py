@@ -83,11 +83,11 @@ def encode(store: Store, *, tables_state: bytes) -> bytes:
 def _changed_keys(store: Store) -> list[dict[bytes, None]]:
     """Return for each partition the keys that are counted with another record than their row."""
     found: list[dict[bytes, None]] = []
-    for partition, shard in enumerate(store.partitions):
-        store.dirty.list_new(partition, shard)
+    for partition, records in enumerate(store.partitions):
+        store.dirty.list_new(partition, records)
         # Unless all keys are in memory, one that is not there is counted as its row.
         found.append(
-            {key: None for key in store.dirty.all_listed(partition) if key in shard or store.residency.resident}
+            {key: None for key in store.dirty.all_listed(partition) if key in records or store.residency.resident}
         )
     stored = store.elements.stored
     # The rows of large collections lack the effect of a flush on their elements.

@@ -63,12 +63,12 @@ def test_key_shows_stale_and_missing_replicas() -> None:
     client("SET", "a", "1")
     preference = whereabouts(client, "a").preference_list
     by_id = {process.address.node: process for process in world.processes}
-    shard = by_id[preference[1]].node.store.partitions[whereabouts(client, "a").partition]
-    older = (int.from_bytes(shard[b"a"][:8]) - 1).to_bytes(8) + shard[b"a"][8:]
-    shard[b"a"] = older
+    records = by_id[preference[1]].node.store.partitions[whereabouts(client, "a").partition]
+    older = (int.from_bytes(records[b"a"][:8]) - 1).to_bytes(8) + records[b"a"][8:]
+    records[b"a"] = older
     states = [replica.state for replica in whereabouts(client, "a").replicas]
     assert states == ["in step", "stale", "in step"]
-    del shard[b"a"]
+    del records[b"a"]
     assert [replica.state for replica in whereabouts(client, "a").replicas] == ["in step", "missing", "in step"]
     nowhere = whereabouts(client, "nosuch")
     assert [(replica.state, replica.version) for replica in nowhere.replicas] == [("in step", None)] * 3

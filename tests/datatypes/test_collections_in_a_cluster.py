@@ -172,8 +172,8 @@ def collections_count(scene: Scene) -> int:
     return sum(
         is_collection(record)
         for _, node in scene.world.nodes()
-        for shard in node.store.partitions
-        for record in shard.values()
+        for records in node.store.partitions
+        for record in records.values()
     )
 
 

@@ -50,7 +50,7 @@ def test_no_turn_visits_all_records() -> None:
     assert client("MGET", old[0], old[1]) == [b"newer", None]
     world.settle()
     assert store.garbage.is_empty()
-    assert {key for shard in store.partitions for key in shard} == {b"kept:1", b"kept:2", old[0]}
+    assert {key for records in store.partitions for key in records} == {b"kept:1", b"kept:2", old[0]}
     assert client("DBSIZE") == 3
 
 

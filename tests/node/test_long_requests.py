@@ -218,9 +218,9 @@ def test_partition_of_more_than_a_frame_is_rebuilt() -> None:
     world = Links(3, proto_max_bulk_len="1mb")
     hold(world, 80)
     node = world.nodes[1]
-    held = [dict(shard) for shard in node.store.partitions]
-    for shard in node.store.partitions:
-        shard.clear()
+    held = [dict(records) for records in node.store.partitions]
+    for records in node.store.partitions:
+        records.clear()
     node.rebuild.begin("the test took its data away")
     world.longest = 0
     world.run(20.0)

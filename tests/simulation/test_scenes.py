@@ -170,7 +170,7 @@ def test_a_node_that_missed_flushall_counts_its_new_keys() -> None:
     scene.run(1.0)
     store = scene.node(2).store
     assert not store.residency.resident
-    assert sum(len(shard) for shard in store.partitions) < 50
+    assert sum(len(records) for records in store.partitions) < 50
     scene.mend(*both_ways(0, 2), *both_ways(1, 2))
     scene.wait_for_rest()
     assert list(check_idle(scene.world)) == []

@@ -367,7 +367,9 @@ def test_a_start_counts_all_records_and_keeps_those_that_fit() -> None:
     assert not store.residency.resident
     assert store.used_bytes < 3000 + 300
     assert store.used_bytes == sum(
-        len(key) + len(record) + ENTRY_OVERHEAD_BYTES for shard in store.partitions for key, record in shard.items()
+        len(key) + len(record) + ENTRY_OVERHEAD_BYTES
+        for in_memory in store.partitions
+        for key, record in in_memory.items()
     )
     assert store.get(b"key:1") == newer
     assert records.value_of(store.get(b"key:2"), 0) == b"table"

@@ -144,7 +144,7 @@ def replay_records(data: bytes) -> None:
     process.disk.files, process.disk.log = dict(_written()[0]), log
     process.start()
     assert process.node is not None
-    keys = [key for shard in process.node.store.partitions for key in shard][:_KEYS_MAX]
+    keys = [key for records in process.node.store.partitions for key in records][:_KEYS_MAX]
     with no_refusal():
         client = Reader(world, process)
         for key, kind in zip(keys, client.ask(*[[b"TYPE", key] for key in keys]), strict=True):

@@ -93,10 +93,10 @@ class Sieve:
 
     def _next_to_read(self, first: int, *, end: int) -> int:
         """Return the first partition of a range that may have rows, or else its last one."""
-        shards = self._store.partitions
-        if shards[first] or not self._store.residency.resident:
+        partitions = self._store.partitions
+        if partitions[first] or not self._store.residency.resident:
             return first
-        for partition in filter(shards.__getitem__, range(first, end)):
+        for partition in filter(partitions.__getitem__, range(first, end)):
             return partition
         return end - 1
 

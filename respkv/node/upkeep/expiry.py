@@ -502,11 +502,11 @@ class Expiry:
 
     def _enter_rows(self, partition: int, rows: Rows, left_out_ms: int) -> int:
         """Add the rows that it may lack to the timetable. Returns how many of them have expired, or expire soon."""
-        shard, wall_ms = self._store.records(partition), self._wall_ms()
+        records, wall_ms = self._store.records(partition), self._wall_ms()
         can_delete = self._leads(partition) and not self._may_miss_writes(partition)
         overdue, cold, urgent_count = self._key_counts.overdue, self._key_counts.cold_timetable, 0
         for key, record in rows:
-            if key in shard or record < self._store.flush_stamps[partition] or not is_timed(record):
+            if key in records or record < self._store.flush_stamps[partition] or not is_timed(record):
                 continue
             at_ms = first_due_ms(record)
             if self._is_overdue(partition, key, record, wall_ms):

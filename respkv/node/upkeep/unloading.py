@@ -162,7 +162,7 @@ class Unloading:
         for _ in range(PARTITIONS_PER_STEP):
             partition = store.residency.next_filled(self._partition) if has_others else self._partition
             self._partition, has_others = partition, partition != self._partition
-            shard, newest = (
+            records, newest = (
                 store.records(partition),
                 islice(reversed(store.key_counts.reapable[partition].items()), TOMBSTONES_PER_PARTITION),
             )
@@ -170,7 +170,7 @@ class Unloading:
             young = [
                 key
                 for key, since_ms in newest
-                if since_ms > ripe_ms and key not in dirty and not holds_value(shard[key])
+                if since_ms > ripe_ms and key not in dirty and not holds_value(records[key])
             ]
             count += store_unloading.unload_keys(store, partition, young, keep=keep)
         return count

@@ -405,10 +405,10 @@ class Reaper:
         while first_hash is not None:
             rows, first_hash = yield from local.rows.fetch_tables(partition, first_hash, SCAN_ROWS)
             age_ms = yield from self._wait_for_calm()
-            shard = store.records(partition)
+            records = store.records(partition)
             ripe: list[bytes] = []
             for key, record in rows:
-                if key in shard or record < store.flush_stamps[partition] or not is_for_reaper(key, traits(record)):
+                if key in records or record < store.flush_stamps[partition] or not is_for_reaper(key, traits(record)):
                     continue
                 if key not in seen and self._decide(record, age_ms) != KEEP:
                     ripe.append(key)

@@ -105,8 +105,8 @@ def all_keys(world: World) -> list[bytes]:
 def _stored_keys(world: World) -> list[bytes]:
     found: set[bytes] = set()
     for process, node in world.nodes():
-        for shard in node.store.partitions:
-            found.update(shard)
+        for records in node.store.partitions:
+            found.update(records)
         found.update(process.disk.row_keys())
     return sorted(found)
 
@@ -285,7 +285,7 @@ def _unfinished(node: Node) -> Iterator[str]:
 
 
 def _miscounts(process: Process, node: Node) -> Iterator[str]:
-    keys = {key for shard in node.store.partitions for key in shard}
+    keys = {key for records in node.store.partitions for key in records}
     if not node.store.residency.resident:
         keys |= process.disk.row_keys()
     keys = {key for key in keys if not node.store.layout.is_hidden(node.store.partition(key))}

@@ -80,9 +80,9 @@ class Decisions:
             process.has_snapshot = False
             self._trusted.add((process.index, process.incarnation))
             self._check_memory(process)
-        shards = process.node.store.partitions
+        partitions = process.node.store.partitions
         for partition, key in self._places:
-            record = shards[partition].get(key)
+            record = partitions[partition].get(key)
             if record and record not in self._checked:
                 self._checked.add(record)
                 if (key, newest_stamp_of(record)) not in self._decided and not self._is_being_synced(key, record):

@@ -48,7 +48,7 @@ def settle(world: World) -> None:
 
 
 def held(node: Node) -> dict[bytes, bytes]:
-    return {key: record for shard in node.store.partitions for key, record in shard.items() if record}
+    return {key: record for records in node.store.partitions for key, record in records.items() if record}
 
 
 def check(world: World, n: int, count: int) -> None:

@@ -190,8 +190,8 @@ def test_added_replica_that_loses_its_data_copies_it_again_before_it_counts() ->
     assert node.cluster.ring.stage == COPY
     assert is_done(node.membership.application_value(node.me, MOVES), node.cluster.ring.epoch)
     # The small files are still there, as after a start that found damage.
-    for partition, shard in enumerate(node.store.partitions):
-        for key in list(shard):
+    for partition, in_memory in enumerate(node.store.partitions):
+        for key in list(in_memory):
             node.store.forget(partition, key)
     node.rebuild.begin("the test deleted its data")
     scene.run(5.0)

@@ -48,7 +48,7 @@ def figure(scene: Scene, name: str, index: int = 0) -> Any:
 def in_memory(scene: Scene, index: int) -> int:
     """Return how many records and hints a node has in memory."""
     node = scene.node(index)
-    return sum(bool(record) for shard in node.store.partitions for record in shard.values()) + node.hints.count()
+    return sum(bool(record) for records in node.store.partitions for record in records.values()) + node.hints.count()
 
 
 def settle(scene: Scene) -> None:

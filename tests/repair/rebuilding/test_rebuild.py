@@ -11,8 +11,8 @@ from tests.support.harness import World
 
 def lose(node: Node) -> None:
     """Delete all records, and begin to rebuild."""
-    for partition, shard in enumerate(node.store.partitions):
-        shard.clear()
+    for partition, records in enumerate(node.store.partitions):
+        records.clear()
         node.store.key_counts.live[partition] = 0
     node.rebuild.begin("the test deleted its data")
 
@@ -25,7 +25,7 @@ def fill(world: World, count: int, *, size: int = 5) -> None:
 
 
 def held(node: Node) -> dict[bytes, bytes]:
-    return {key: record for shard in node.store.partitions for key, record in shard.items() if record}
+    return {key: record for records in node.store.partitions for key, record in records.items() if record}
 
 
 @pytest.mark.slow
