@@ -67,8 +67,8 @@ _HOT_BY_PACKAGE: Final = {
     "moments": "recorder",
     "backup": "rows replay export",
     "pubsub": "subscriptions messages tracking",
-    "keyspace": "host strings expiring copying keyspace key_changes undo events limits resets endings room usage "
-    "sample rules losses actor field_values document_texts",
+    "keyspace": "host strings expiring copying keyspace key_changes undo events limits resets endings usage "
+    "database_limits sample rules losses actor field_values document_texts",
     "search.cluster": "documents slices local_index indexes coverage server queries",
     "linearizable": "kept_replies waiting_nodes leadership majority_read",
     "leader": "host reservations script_cache jobs summaries batching runner executor notifications takeovers "

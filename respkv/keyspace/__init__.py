@@ -15,7 +15,7 @@
 `undo`         measures what a script or a transaction has changed, and can take it back.
 `patches`      are the changes that a long script has made in copies of keys.
 `events`       defines what commands publish.
-`room`         has the memory limits of the databases, and tells which are full.
+`database_limits` has the memory limits of the databases, and tells which are full.
 `heat`         counts the reads and writes of keys while RESPKV HOT runs.
 `sample`       counts the keys that clients use; `usage` ranks keys for eviction by that.
 """

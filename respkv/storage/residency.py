@@ -13,7 +13,7 @@ until the next freeze, so memory needs an empty entry for that key, or the old v
     some rows are unread                yes      no        no
 
 `unloads_dead` can be set in each state but the first. This class chooses the victims, and the store removes them.
-Rows are *unread* until the *startup scan* has reached them (`node.upkeep.table_survey`).
+Rows are *unread* until the *startup scan* has reached them (`node.upkeep.startup_scan`).
 
 Rule 1: Only this class assigns its fields. Requests read them directly, because a call would slow down each command.
 Rule 2: An unbounded store keeps no empty entries for deleted keys. So before the first record is unloaded, the store

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.node.upkeep.table_survey import OTHER_ROWS
+from respkv.node.upkeep.startup_scan import OTHER_ROWS
 from respkv.simulation.paging import summaries
 from respkv.storage import summary
 from respkv.storage.freeze import PARTITIONS_MAX

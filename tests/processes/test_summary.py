@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from respkv.node.upkeep.table_survey import OTHER_ROWS
+from respkv.node.upkeep.startup_scan import OTHER_ROWS
 from respkv.storage.disk.directory import SUMMARY_NAME
 from tools.cluster.harness import running_cluster, wait_until
 

@@ -50,7 +50,7 @@ from tests.node import test_endings as endings
 from tests.node import test_expiry_in_outages as outages
 from tests.node import test_gaps, test_joining, test_rings, test_shortcuts, test_sweeps, test_unloaded_keys
 from tests.node import test_pipeline_order as pipelined
-from tests.node import test_table_survey as startup_scan
+from tests.node import test_startup_scan as startup_scan
 from tests.regions import test_far_comparisons, test_far_reaping, test_old_hints, test_regions, test_relay
 from tests.regions import test_regional_expiry as far_expiry
 from tests.regions import test_regional_streams as far_streams

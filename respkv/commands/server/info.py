@@ -29,7 +29,7 @@ from respkv.engine.declare import command
 from respkv.engine.modes import CLUSTER, PortMode
 from respkv.engine.plans.script import ask_node
 from respkv.engine.table import all_entries
-from respkv.keyspace.room import policy_of
+from respkv.keyspace.database_limits import policy_of
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from respkv.resp.writer import verbatim
 from respkv.transport.steps import Steps

@@ -25,8 +25,8 @@ from respkv.engine.modes import PortMode
 from respkv.engine.spec import Command, Queued
 from respkv.engine.users import User
 from respkv.ids import NodeId
+from respkv.keyspace.database_limits import DatabaseLimits
 from respkv.keyspace.heat import Heat
-from respkv.keyspace.room import DatabaseLimits
 from respkv.node.clients.order import READS, Way, in_batch_of_reads
 from respkv.node.clients.redirects import is_cut_off
 

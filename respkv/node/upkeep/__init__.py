@@ -3,7 +3,7 @@
 `persistence`  decides what a turn writes to the disk, and refuses writes while the disk is full or too slow.
 `unloading`    chooses the records that leave memory once it is full.
 `dead_keys`    moves tombstones to the disk while nodes stay away; `dead_hints` gives up the hints for them.
-`table_survey` reads the rows of the tables after a start, while the node serves.
+`startup_scan` reads the rows of the tables after a start, while the node serves.
 `reloading`    brings all records back into memory afterwards.
 `caches`       keeps databases within their limits; `eviction` chooses and deletes keys for it.
 `expiry`       drops expired values; `sweep_pace` paces its search of the tables.

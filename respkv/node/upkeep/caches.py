@@ -28,7 +28,7 @@ from respkv.coordinator.route_table import RouteTable
 from respkv.databases import DATABASES
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
-from respkv.keyspace.room import DatabaseLimits
+from respkv.keyspace.database_limits import DatabaseLimits
 from respkv.keyspace.sample import SAMPLE_KEYS_MAX
 from respkv.leader.executor import Executor
 from respkv.metrics import NodeStatistics

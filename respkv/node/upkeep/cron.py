@@ -23,7 +23,7 @@ from respkv.leader.waking import Waking
 from respkv.metrics import NodeStatistics, SlowEvents
 from respkv.node.upkeep.change_streams import LATE_S, ChangeStreams
 from respkv.node.upkeep.refused_scripts import RefusedScripts
-from respkv.node.upkeep.table_survey import StartupScan
+from respkv.node.upkeep.startup_scan import StartupScan
 from respkv.search.cluster.indexing import Indexing
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
 from respkv.storage.store import Store

@@ -1,4 +1,4 @@
-"""A node serves while it surveys its tables: it takes no unread partition for empty, and counts each key once."""
+"""A node serves during its startup scan: it takes no unread partition for empty, and counts each key once."""
 
 from __future__ import annotations
 
