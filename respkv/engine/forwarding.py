@@ -102,7 +102,7 @@ class Forwarding:
     def start(self, job: Job) -> None:
         """Run a command on the leader of its keys, which are in one partition. Raises ClientError before any effect."""
         coordinator = self._coordinator
-        if job.is_stale(is_delayed=_has_waited(job)) and job.words[0] != RELEASE:
+        if job.is_stale(is_delayed=job.held_since + job.retried_since > 0) and job.words[0] != RELEASE:
             raise NoQuorumError("the key's leader was not reached in time", outcome=Outcome.NOTHING_DONE)
         if self._held:
             # Commands that wait for their leader come first.
@@ -540,18 +540,13 @@ class _DeputyJob(Job):
         self.ended.set(None)
 
 
-def _has_waited(job: Job) -> bool:
-    """Return whether a command was held for its leader, or has failed before."""
-    return job.held_since != 0.0 or job.retried_since != 0.0
-
-
 def _are_stale(jobs: list[Job], *, is_late: bool) -> bool:
     """Return whether a leader should drop an RPC that has arrived after a silence. It can only drop the whole RPC.
 
     A blocked command or a linearizable write can outlast any timeout of its client, so a single stale one is enough.
     This node then retries the other commands, except eventually consistent writes, which fail without an effect.
     """
-    stale = [job for job in jobs if job.is_stale(is_delayed=is_late or _has_waited(job))]
+    stale = [job for job in jobs if job.is_stale(is_delayed=is_late or job.held_since + job.retried_since > 0)]
     if len(stale) == len(jobs):
         return True
     return any(job.words[0] == WAIT or (job.is_write and job.numbered is not None) for job in stale)
