@@ -1,7 +1,8 @@
 """The dirty keys: keys written since the last freeze, and keys that the current freeze is writing to RocksDB. Pure.
 
 A new key takes no memory here. The dictionary of its partition keeps insertion order, so it is enough to count how many
-of its last keys are new. Other dirty keys are listed by name.
+of its last keys are new. Other dirty keys are listed by name. A deleted key stays listed until a freeze has deleted its
+row.
 
 Rule: The store calls `list_new` before it removes a key from a dictionary, or adds a key that is not dirty.
 """
@@ -9,15 +10,28 @@ Rule: The store calls `list_new` before it removes a key from a dictionary, or a
 from __future__ import annotations
 
 from itertools import islice
+from typing import Final
 
 from respkv.storage.tree_changes import ceiling_of
 from respkv.versions.records import ABSENT
+
+NAME_OVERHEAD_BYTES: Final = 33 + 37
+"""What a listed key costs besides its own bytes: an object header and a share of the dictionary."""
 
 
 class DirtyKeys:
     """The dirty keys of a store. Lists have one item per partition; `records` is the store's dictionary for it."""
 
-    __slots__ = ("_above", "_frozen", "_frozen_counts", "_new_counts", "_noted_before", "listed", "noted_total")
+    __slots__ = (
+        "_above",
+        "_frozen",
+        "_frozen_counts",
+        "_new_counts",
+        "_noted_before",
+        "listed",
+        "noted_total",
+        "removed_bytes",
+    )
 
     def __init__(self, *, partitions_count: int) -> None:
         self.listed: list[dict[bytes, None]] = [{} for _ in range(partitions_count)]
@@ -32,6 +46,8 @@ class DirtyKeys:
         """How often a key has become dirty. A few keys count twice."""
         self._noted_before = 0
         """The value of `noted_total` when the last freeze began."""
+        self.removed_bytes = 0
+        """The memory that the names of removed keys may take until the next freeze. It can be an overestimate."""
 
     def note(self, partition: int, key: bytes, old: bytes | None) -> None:
         """Note a write, given what the dictionary held before."""
@@ -47,6 +63,10 @@ class DirtyKeys:
         listed[key] = None
         self.noted_total += len(listed)
 
+    def note_removed(self, key: bytes) -> None:
+        """Note that the record of a key is gone, while its name may still be listed."""
+        self.removed_bytes += len(key) + NAME_OVERHEAD_BYTES
+
     def note_unchanged(self, record: bytes) -> None:
         """Note that a record was loaded from the tables, so its key is not dirty."""
         if record > self._above:
@@ -61,8 +81,9 @@ class DirtyKeys:
             self._frozen[partition].update(dict.fromkeys(reversed(last[new_count:])))
             self._new_counts[partition] = self._frozen_counts[partition] = 0
 
-    def forget_new(self) -> None:
-        """Note that all dictionaries are empty after a flush."""
+    def note_emptied(self, record_bytes: int) -> None:
+        """Note that all dictionaries are empty after a flush. Their former size is a bound for the listed names."""
+        self.removed_bytes += record_bytes
         self._noted_before += sum(self._new_counts)
         self._new_counts, self._frozen_counts = [0] * len(self.listed), [0] * len(self.listed)
 
@@ -85,6 +106,7 @@ class DirtyKeys:
         self._new_counts, self._frozen_counts = self._frozen_counts, self._new_counts
         self._above = ceiling_of(newest)
         self._noted_before = self.noted_total
+        self.removed_bytes = 0
 
     def frozen_keys(self, partition: int, records: dict[bytes, bytes]) -> list[bytes]:
         listed, count = self._frozen[partition], self._frozen_counts[partition]

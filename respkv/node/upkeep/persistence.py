@@ -50,6 +50,13 @@ UNSTORED_SHARE: Final = 4
 """A freeze begins when changed sections take this part of a memory that is nearly full."""
 DELETE_INTERVAL_S: Final = 10.0
 """A freeze also begins within this time after a large collection was deleted, so that its disk space is freed."""
+REMOVED_BYTES_MIN: Final = 8 << 20
+REMOVED_SHARE: Final = 8
+"""It also begins when the names of removed keys take more than `REMOVED_BYTES_MIN`, and more than this part of the
+records' memory. A freeze may have to write all records, so a fixed limit would cost a large node too much."""
+REMOVED_BYTES_PER_TOMBSTONE: Final = 200
+"""The names may also take this much for each tombstone that is not purged yet. An early freeze writes these tombstones
+only for the next one to delete them. Without this allowance, short-lived keys cost a fifth more CPU time."""
 FULL_FREEZE_INTERVAL_S: Final = 5.0
 """While the disk is full, changes wait at most this long for a freeze."""
 FULL_LOG_BYTES: Final = 64 << 10
@@ -119,7 +126,7 @@ class Persistence:
         self._count_at = coordinator.turn.now
         """When to check again whether memory is full of changes."""
         self._delete_at = coordinator.turn.now + DELETE_INTERVAL_S
-        """When to check again whether the tables have rows of large collections that nobody needs."""
+        """When to check again whether deleted keys take enough disk space or memory for a freeze."""
         self._least_bytes = 0
         """The least memory that records have taken since the load queue was empty."""
         self._must_log = False
@@ -229,7 +236,7 @@ class Persistence:
         if store.frozen is None and (
             (self._log_bytes > 0 and self._is_log_full())
             or (self._settings.maxmemory > 0 and (self._is_full_of_sections() or self._is_full_of_changes()))
-            or (self._turn.now >= self._delete_at and self._has_rows_to_delete())
+            or (self._turn.now >= self._delete_at and self._has_space_to_free())
         ):
             self._log_bytes = self._segment_bytes = 0
             out.freeze = store.freeze(self._hints.changes())
@@ -245,9 +252,15 @@ class Persistence:
         is_nearly_full = store.used_bytes > limit - limit // NEARLY_FULL_SHARE
         return is_nearly_full and store.elements.unstored_bytes > limit // UNSTORED_SHARE
 
-    def _has_rows_to_delete(self) -> bool:
-        self._delete_at = self._turn.now + DELETE_INTERVAL_S
-        return collection_freeze.has_rows_to_delete(self._store.elements)
+    def _has_space_to_free(self) -> bool:
+        """Return whether a freeze would free many names of removed keys, or the rows of deleted large collections."""
+        store, self._delete_at = self._store, self._turn.now + DELETE_INTERVAL_S
+        removed_bytes_max = max(
+            REMOVED_BYTES_MIN,
+            store.used_bytes // REMOVED_SHARE,
+            store.key_counts.reapable_count * REMOVED_BYTES_PER_TOMBSTONE,
+        )
+        return store.dirty.removed_bytes > removed_bytes_max or collection_freeze.has_rows_to_delete(store.elements)
 
     def _limit_sections(self) -> None:
         """Tell the section cache what the next turn may read."""
