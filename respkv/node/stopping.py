@@ -174,9 +174,10 @@ class Stopping:
 
     def _close_clients(self) -> Generator[Step, Any, None]:
         admission = self._admission
-        admission.drain(is_patient=True)
+        admission.drain(is_patient=True, spares_scripts=True)
         while not (yield from self._await(admission.is_drained, until=self._turn.now + DISMISSAL_S)):
-            admission.drain(is_patient=False)
+            has_time = self._turn.now < self._deadline - FREEZE_S - LAST_COMMANDS_S
+            admission.drain(is_patient=False, spares_scripts=has_time)
             self._kill_busy_scripts()
 
     def _has_undelivered(self) -> bool:

@@ -87,7 +87,7 @@ def test_nothing_begins_behind_a_failed_command_of_a_client_that_has_given_up(en
     lab.scene.wait_until(lambda: not client.is_open, step_s=0.05)
     assert written(lab, 11) == [0] * 11
     assert str(client.replies[1]).startswith("TIMEOUT")
-    assert any("dropping the remaining commands" in text for _, text in lab.scene.world.trace.lines)
+    assert has_warned(lab)
 
 
 def test_a_link_that_was_only_idle_has_delayed_no_command():
@@ -199,3 +199,51 @@ def test_clients_are_closed_even_if_all_nodes_have_paused():
     old.process.client_data(old.incarnation, old.client_id, packed("SET k old"))  # TCP retransmits it.
     scene.run(0.5)
     assert scene.ask(2, "GET k") == [b"new"]
+
+
+def has_warned(lab):
+    return any("dropped the remaining commands of" in text for _, text in lab.scene.world.trace.lines)
+
+
+@pytest.mark.parametrize("count", [1, 10, 100])
+def test_the_commands_behind_a_wait_in_the_middle_of_a_script_run(count):
+    lab = Lab()
+    client = lab.begin(lab.near, "SET x 1", "BLPOP q 1", *["INCR n"] * count)
+    lab.scene.run(0.0005)
+    half_close(client)
+    ok, error, *counted = lab.end(client)
+    assert (ok, str(error).split()[0], counted) == (b"OK", "UNBLOCKED", list(range(1, count + 1)))
+
+
+def long_script(lab, *first):
+    """Send commands that take a second, and close at once."""
+    client = lab.begin(lab.near, *first, *[line for n in range(20) for line in (f"RPUSH {{t}}k {n}", "WAIT 9 50")])
+    lab.scene.run(0.002)
+    half_close(client)
+    return client
+
+
+def test_a_node_that_stops_runs_the_commands_of_a_script_that_has_closed():
+    lab = Lab()
+    client = long_script(lab)
+    lab.scene.process(lab.near).terminate(restart_after_s=60.0)
+    lab.scene.wait_until(lambda: not client.is_open)
+    assert (lab.ask(lab.far, "LLEN {t}k"), has_warned(lab)) == ([20], False)
+
+
+def test_the_log_tells_if_the_commands_of_a_script_that_has_closed_are_dropped():
+    lab = Lab()
+    client = long_script(lab)
+    assert lab.ask(lab.near, f"CLIENT KILL ID {client.client_id}") == [1]
+    assert has_warned(lab)
+
+
+def test_a_failure_leaves_no_hole_in_a_script_that_wants_no_replies():
+    lab = Lab(**{"request-timeout": "1000"})
+    long_script(lab, "CLIENT REPLY OFF")
+    lab.scene.run(0.3)
+    lab.scene.process(lab.leader).kill(power_lost=True)
+    lab.scene.run(6.0)
+    (pushed,) = lab.ask(lab.far, "LRANGE {t}k 0 -1")
+    assert pushed == [b"%d" % number for number in range(len(pushed))]
+    assert (0 < len(pushed) < 20, has_warned(lab)) == (True, True)

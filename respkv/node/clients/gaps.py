@@ -45,6 +45,8 @@ WORK_RATIO_MIN: Final = 0.1
 STARVED_RATIO_MIN: Final = 0.005
 """A smaller share, down to this one, is no pause either if the node gets hardly more afterwards. The smallest CPU quota
 of a container is twice as much."""
+SHARE_MARGIN: Final = 4
+"""The share of a starved node varies by so many times."""
 
 
 class Gaps:
@@ -89,7 +91,8 @@ class Gaps:
             return
         ratio = cpu_s / silent_s
         is_long = silent_s >= self._long_pause_s or now - self._heard_at >= self._long_silence_s
-        if ratio >= WORK_RATIO_MIN or (is_long and ratio >= STARVED_RATIO_MIN and ratio >= measure_share() / 2):
+        may_be_starved = is_long and ratio >= STARVED_RATIO_MIN
+        if ratio >= WORK_RATIO_MIN or (may_be_starved and ratio >= measure_share() / SHARE_MARGIN):
             self._excuse(now)
 
     def _excuse(self, now: float) -> None:
@@ -163,7 +166,6 @@ class Gaps:
     def _close(self, session: Session, *, after_replies: bool) -> None:
         session.state.mark_stale()
         if after_replies and session.pending and session.unblock is None:
-            session.backlog.clear()
             session.begin_closing()
         else:
             self._context.close_client(session.id)

@@ -78,8 +78,12 @@ class ScheduledClient(Client):
         """Let later commands wait for a pending removal. Returns False if it must not go on in slices."""
         raise NotImplementedError
 
-    def end_wait(self) -> bytes:
-        """Return the reply to a command like BLPOP whose wait has ended with the connection."""
+    def drop_reply(self, reply: bytes) -> None:
+        """Take a reply that CLIENT REPLY suppresses."""
+        raise NotImplementedError
+
+    def end_wait(self) -> None:
+        """Leave out the reply to a command like BLPOP whose wait has ended with the connection."""
         raise NotImplementedError
 
     def weigh(self, reply: bytes) -> bytes:

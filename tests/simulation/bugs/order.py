@@ -84,4 +84,4 @@ def commands_follow_a_failure() -> list[Patch]:
 
 @bug("closed wait gets nil")
 def closed_wait_gets_nil() -> list[Patch]:
-    return [(Session, "end_wait", lambda self: b"*-1\r\n")]
+    return [(Session, "end_wait", lambda self: self.reply(b"*-1\r\n"))]
