@@ -122,6 +122,8 @@ class WriteBatch(Parcel):
         "count",
         "dependents",
         "diverted",
+        "earlier_count",
+        "followers",
         "hinted",
         "instant",
         "is_entering",
@@ -151,7 +153,11 @@ class WriteBatch(Parcel):
         self.operation_places: list[range] = []
         """The places in `items` of what operations write. The others are plain SETs."""
         self.dependents: list[WriteBatch] = []
-        """Other batches that are answered only when this one has its quorum."""
+        """Other batches that have their quorum only when this one has its own."""
+        self.followers: list[WriteBatch] = []
+        """Later batches of a leader, which are answered only after this one."""
+        self.earlier_count = 0
+        """How many unanswered batches have this one as a follower."""
         self.near: WriteBatch | None = None
         """If commands wait for other regions: an empty batch that is answered once the own region has the records."""
         self.instant = False
@@ -191,6 +197,22 @@ class WriteBatch(Parcel):
         """Answer nobody before another batch has its quorum, too."""
         self.tally.hold()
         other.dependents.append(self)
+
+    def follow(self, earlier: WriteBatch) -> None:
+        """Answer nobody before an earlier batch is answered. The own quorum does not depend on that batch.
+
+        Otherwise there could be a deadlock, because the earlier one may `wait_for` this one (see `restamping`).
+        """
+        if earlier is not self and self not in earlier.followers:
+            self.earlier_count += 1
+            earlier.followers.append(self)
+
+    def release_followers(self) -> list[WriteBatch]:
+        """Return the followers that have their quorum. Call it once this batch is answered."""
+        followers, self.followers = self.followers, []
+        for batch in followers:
+            batch.earlier_count -= 1
+        return [batch for batch in followers if batch.tally.is_reached()]
 
     def answer(self, error: ClientError | None = None) -> None:
         """Tell the clients and operations that their records are written, or why not."""

@@ -93,14 +93,15 @@ class WriteTally:
         """Return whether enough nodes of the own region have acknowledged."""
         return self.acks >= self.quorum.w and self.primary_acks >= self.quorum.pw
 
-    def timeout(self, *, hinted: int) -> QuorumTimeoutError:
+    def timeout(self, *, hinted: int, is_held: bool = False) -> QuorumTimeoutError:
+        """`is_held` tells that an earlier write lacks its quorum."""
         needed, answered = max(self.quorum.w, 1), self.acks
         if answered >= needed and self.far_acks < self.quorum.regions - 1:
             return QuorumTimeoutError(
                 f"write needed {self.quorum.regions} regions, got {1 + self.far_acks} in time",
                 outcome=Outcome.MAY_TAKE_EFFECT,
             )
-        if self.outstanding:
+        if self.outstanding or is_held:
             answered = min(answered, needed - 1)
         return QuorumTimeoutError(
             f"write needed {needed} acknowledgements, got {answered} in time (hinted {hinted})",

@@ -254,15 +254,14 @@ class Writes:
     ) -> WriteBatch:
         """Send what commands have changed on the same replicas. The store has it already.
 
-        The batch has its quorum only once those in `after` have theirs: the commands have seen those changes, too.
+        The batch is answered only after those in `after`: the commands have seen those changes, too.
         """
         route = self.routes[self._layout.partition(pairs[0])]
         batch = self._add(route, quorum, pairs, bytes_in(pairs))
         if not batch.instant:
             batch.operations.append(operation)
             for other in after:
-                if other is not batch and batch not in other.dependents:
-                    batch.wait_for(other)
+                batch.follow(other)
             if batch.tally.quorum.regions > 1:
                 self._follow_near(batch, after)
         return batch
@@ -276,8 +275,8 @@ class Writes:
             near.wait_for(batch)
         for other in after:
             earlier = other.near or other
-            if earlier.open and earlier is not near and near not in earlier.dependents:
-                near.wait_for(earlier)
+            if earlier.open:
+                near.follow(earlier)
 
     def _release_near(self, batch: WriteBatch) -> None:
         near = batch.near
@@ -522,13 +521,17 @@ class Writes:
         """Send the replies of a batch that has its quorum, and of the batches that have waited only for this one."""
         finished = [batch]
         for each in finished:
-            each.open = False
-            self._request_stats.end(each.count)
-            self._request_stats.end_writes(each)
-            each.answer()
-            if not each.waiting:
-                self._retire(each)
-            finished += each.release()
+            if each.open and not each.earlier_count:
+                each.open = False
+                self._request_stats.end(each.count)
+                self._request_stats.end_writes(each)
+                each.answer()
+                if not each.waiting:
+                    self._retire(each)
+                if each.followers:
+                    finished += each.release_followers()
+            if each.dependents:
+                finished += each.release()
 
     def _retire(self, batch: WriteBatch) -> None:
         """Forget a batch for which nobody waits any more."""
@@ -609,12 +612,12 @@ class Writes:
     def _fail(self, batch: WriteBatch) -> None:
         batch.open = False
         self._request_stats.end(batch.count)
-        error = batch.tally.timeout(hinted=batch.hinted)
+        error = batch.tally.timeout(hinted=batch.hinted, is_held=batch.earlier_count > 0)
         if batch.count and batch.original is None:
             self._request_stats.report_writes(batch, error.reply())
         batch.answer(error)
         self.doubtful.update(batch.items[::2])
-        for dependent in batch.release():
+        for dependent in batch.release() + batch.release_followers():
             self.finish(dependent)
         self.doubtful.clear()
 
