@@ -24,6 +24,14 @@ groups:
           description: Run respkv status, and look for slow nodes, disks or links.
           runbook: docs/reference/errors.md#timeout
 
+      - alert: RespkvOverloadRefusals
+        expr: increase(respkv_overload_refusals_total[5m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: Node {{ $labels.node }} refuses commands that have queued for too long
+          description: Run respkv status for the database and its leader, and reduce the load.
+          runbook: docs/sizing.md#overload
+
       - alert: RespkvNoQuorum
         expr: respkv_database_has_quorum == 0
         for: 1m
@@ -69,6 +77,15 @@ groups:
           summary: Node {{ $labels.node }} is down
           description: Start it within max-hint-window, or replace it.
           runbook: docs/membership.md#replace-a-dead-machine
+
+      - alert: RespkvOverloaded
+        expr: avg_over_time(respkv_queue_delay_seconds[1m]) > 0.25
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Clients queue on node {{ $labels.node }}
+          description: Run respkv status for the database and its leader. Reduce the load, or add capacity.
+          runbook: docs/sizing.md#overload
 
       - alert: RespkvNodeProblem
         expr: max without (kind) (respkv_node_problem{kind!="probation"}) == 1

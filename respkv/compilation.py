@@ -84,8 +84,8 @@ _HOT_BY_PACKAGE: Final = {
     "commands.sorted_sets": "basic ranges geo geo_searches",
     "commands.streams": "basic reads changes",
     "commands.strings": "counters basic mixes",
-    "node.clients": "order script_pipelines schedule offered redirects command_stats shortcuts session transaction "
-    "dispatch mixes transaction_pipelines admission gaps client_writes",
+    "node.clients": "order windows script_pipelines schedule cpu_delays lanes offered redirects command_stats "
+    "shortcuts session transaction dispatch mixes transaction_pipelines admission gaps client_writes",
     "node.membership": "topology clock_watch probation",
     "node.peers": "sifting late_calls lost_answers rpc_server frame_handlers",
     "node.upkeep": "expiry caches eviction backlog change_collector change_streams unloading persistence cron",

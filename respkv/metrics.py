@@ -109,6 +109,43 @@ class LatencyHistogram:
         return ((bucket, count) for bucket, count in enumerate(self._buckets) if count)
 
 
+QUEUE_REPORTED_S: Final = 0.25
+"""The log and `respkv status` report an overload once a client has queued for this long."""
+
+
+class QueueStatistics:
+    """The clients that wait before their commands begin, under overload (see `node.clients.lanes`)."""
+
+    def __init__(self) -> None:
+        self.clients_count = 0
+        self.delay_s = 0.0
+        """The longest present wait."""
+        self.database = 0
+        self.target = ""
+        """Of that wait: its database, and the leader that it needs, the name of its command, or nothing."""
+        self.refusals_total = 0
+        """How often the waiting commands of a client got -BUSY."""
+        self.waits: dict[int, LatencyHistogram] = {}
+        """The waits that have ended, by database."""
+
+    def reset(self) -> None:
+        self.refusals_total, self.waits = 0, {}
+
+    def clear_queues(self) -> None:
+        self.clients_count, self.delay_s, self.database, self.target = 0, 0.0, 0, ""
+
+    def note_queue(self, database: int, target: str, *, clients_count: int, delay_s: float) -> None:
+        self.clients_count += clients_count
+        if delay_s >= self.delay_s:
+            self.delay_s, self.database, self.target = delay_s, database, target
+
+    def note_wait(self, database: int, seconds: float) -> None:
+        histogram = self.waits.get(database)
+        if histogram is None:
+            histogram = self.waits[database] = LatencyHistogram()
+        histogram.record(int(seconds * 1_000_000))
+
+
 def _bucket_of(microseconds: int) -> int:
     if microseconds < 1 << SUBDIVISIONS_BITS:
         return max(microseconds, 0)
@@ -235,6 +272,7 @@ class NodeStatistics:
     """Connections that `close-on-timeout` has closed."""
     stale_closes_total: int = 0
     """Connections that were closed because their commands were stale, after a pause or a fault."""
+    queues: QueueStatistics = field(default_factory=QueueStatistics)
     output_limit_closes_total: int = 0
     late_calls_total: int = 0
     """Commands from other nodes that were refused because they arrived after their timeout."""

@@ -101,11 +101,13 @@ SEEDS = (
 """The features of each seed. Seeds reach what commands alone do not: repair, disks and faults."""
 STOCK = 300
 """So many keys are written before a node joins, and so many elements to each large collection."""
+FLOOD_CLIENTS = 100
 IDLE_S = 16
 PATIENCE_S = 60.0
 UNSIMULATED = {
     "server/sockets": "serve take post post_from_thread",
-    "server/clients": "ready send send_and_tell _send_pending _hold_or_not _watch throttle",
+    "server/clients": "ready _receive read_ahead send send_and_tell _send_pending _hold_or_not _may_read _watch "
+    "throttle _has_enough",
     "server/peers": "ready send _send_now hear",
     "server/reactor": "run _turn _rare _work",
     "server/disk": "obey _needs_sync _size_of _load_some is_quiet",
@@ -167,6 +169,13 @@ class Cluster:
                 if isinstance(reply, hiredis.ReplyError):
                     raise TrainingError(f"{command[0].decode()}: {reply}")
 
+    def flood(self) -> None:
+        """Let many clients send pipelines at once, so that they have to queue."""
+        readers = [Reader(self._world, self._world.processes[0]) for _ in range(FLOOD_CLIENTS)]
+        for number, reader in enumerate(readers):
+            reader.send(_commands(f"SET s{number} value; GET t{number}") * (20 if number % 2 else 1))
+        self._wait(lambda: "no reply" * any(reader.waiting for reader in readers), 0.002)
+
     def fill(self) -> None:
         """Write many keys, and make the collections of the loads large."""
         for command in ("MSET", "HSET h", "SADD e", "RPUSH q", "ZADD z"):
@@ -221,6 +230,7 @@ def _phases() -> Iterator[Callable[[], object]]:
     yield cluster.fill
     for load in LOADS:
         yield partial(cluster.run, load)
+    yield cluster.flood
     yield cluster.copy_collections
     yield cluster.grow
     cluster.fill_idle_set()

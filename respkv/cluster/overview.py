@@ -1,6 +1,6 @@
-"""What a node publishes of its process, memory, indexes, set-aside data and certificates, for `respkv status`. Pure.
+"""What a node publishes of its process, memory, indexes, set-aside data, certificates and queues. Pure.
 
-These figures share one value, because a node can publish only `APPLICATION_KEYS_MAX` of them.
+These figures for `respkv status` share one value, because a node can publish only `APPLICATION_KEYS_MAX` values.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from respkv.cluster.published import decode_numbers
 
 MARKS_MAX: Final = 10
 """How many indexes each of the two lists names, so that the text fits into a published value."""
+MARKS_BESIDE_QUEUE_MAX: Final = 8
 SIGNIFICANT_BITS: Final = 7
 """Sizes in use are rounded down to these, so that an idle node publishes nothing new."""
 USED_BYTES_MAX: Final = 10**15 - 1
@@ -29,6 +30,18 @@ DISABLED: Final = "disabled"
 _CODES: Final = {code[0]: code for code in (COMPILED, INTERPRETED, DISABLED)}
 _START: Final = re.compile(r"([0-9]{1,12})([a-z])")
 """Unix seconds, and the first letter of the kind of code. Release 0.7.0 neither publishes nor reads this part."""
+_QUEUE: Final = re.compile(r"([0-9]{1,6}),([0-9]{1,6}),([0-9]{1,2}),([0-9a-f]{0,8})")
+QUEUE_NUMBER_MAX: Final = 999_999
+
+
+class LongestQueue(NamedTuple):
+    """How many clients queue on a node. The rest describes the longest wait."""
+
+    clients: int
+    delay_ms: int
+    database: int
+    leader: str
+    """The first digits of its id. Empty if the command needs no leader."""
 
 
 class Overview(NamedTuple):
@@ -53,6 +66,8 @@ class Overview(NamedTuple):
     """When the first certificate that it needs expires. 0 without TLS, and from releases up to 0.8.0."""
     certificate_warning_s: int = CERTIFICATE_WARNING_S_MAX
     """How long before that a warning is due. Release 0.9.0 neither publishes nor reads this part."""
+    queue: LongestQueue | None = None
+    """None unless it is overloaded. Release 0.10.0 neither publishes nor reads this part."""
 
 
 def mark_of_index(place: tuple[int, bytes]) -> str:
@@ -70,14 +85,19 @@ def encode_overview(overview: Overview) -> str:
     used, used_max, process, process_max, building, lacking, set_aside_bytes, is_redundant, *_ = overview
     started_s, code, expires_s = overview.started_unix_s, overview.code, overview.certificate_expires_unix_s
     sizes = f"{_rounded(used)},{used_max},{_rounded(process)},{_rounded(process_max)}"
-    parts = [sizes, ",".join(sorted(building)[:MARKS_MAX]), ",".join(sorted(lacking)[:MARKS_MAX])]
+    marks_max = MARKS_BESIDE_QUEUE_MAX if overview.queue else MARKS_MAX
+    parts = [sizes, ",".join(sorted(building)[:marks_max]), ",".join(sorted(lacking)[:marks_max])]
     set_aside = f"{min(math.ceil(set_aside_bytes / 2**20), SET_ASIDE_MIB_MAX)}{'r' if is_redundant else 'k'}"
     parts += [set_aside if set_aside_bytes else "", f"{started_s}{code[0]}" if code else "", str(expires_s or "")]
-    return ";".join([*parts, str(overview.certificate_warning_s)] if expires_s else parts)
+    parts.append(str(overview.certificate_warning_s) if expires_s else "")
+    if overview.queue:
+        clients, delay_ms, database, leader = overview.queue
+        parts.append(f"{min(clients, QUEUE_NUMBER_MAX)},{min(delay_ms, QUEUE_NUMBER_MAX)},{database},{leader}")
+    return ";".join(parts)
 
 
 def decode_overview(text: object) -> Overview | None:
-    sizes, building, lacking, set_aside, start, expiry, warning, *_ = f"{text};;;;;;".split(";")
+    sizes, building, lacking, set_aside, start, expiry, warning, queue, *_ = f"{text};;;;;;;".split(";")
     if (numbers := decode_numbers(sizes, count=4)) is None:
         return None
     used, used_max, process, process_max = numbers
@@ -88,6 +108,8 @@ def decode_overview(text: object) -> Overview | None:
         overview = overview._replace(certificate_warning_s=warning_s[0])
     if found := _START.fullmatch(start):
         overview = overview._replace(started_unix_s=int(found[1]), code=_CODES.get(found[2]))
+    if found := _QUEUE.fullmatch(queue):
+        overview = overview._replace(queue=LongestQueue(int(found[1]), int(found[2]), int(found[3]), found[4]))
     if found := _SET_ASIDE.fullmatch(set_aside):
         return overview._replace(set_aside_bytes=int(found[1]) << 20, is_set_aside_redundant=found[2] == "r")
     return overview

@@ -132,7 +132,7 @@ ARCHIVE_ROLE = "archive_role"
 """ROLE,URL_DIGEST,CLAIM,START (see `engine.archiving`). CLAIM is 1 while RESPKV CLAIM-ARCHIVE is in force, and START is
 `Report.starts_ms`. Release 0.6.0 ignores it."""
 OVERVIEW = "overview"
-"""USED,MAX,PROCESS,MAX;MARK,...;MARK,...;SET_ASIDE;START;EXPIRY;WARNING: see `cluster.overview`. New in 0.7.0."""
+"""USED,MAX,PROCESS,MAX;MARK,...;MARK,...;SET_ASIDE;START;EXPIRY;WARNING;QUEUE: see `cluster.overview`. New in 0.7.0."""
 RANKS = "ranks"
 """DATABASE:RANK,...: see `cluster.ranks`. Missing until the node first steps down. Release 0.6.0 ignores it."""
 ID_DIGITS = 8

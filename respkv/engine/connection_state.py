@@ -28,6 +28,11 @@ Only the methods of this class write its fields. The answers are fields too, bec
 
 from __future__ import annotations
 
+from typing import Final
+
+WAITED_S: Final = 0.1
+"""A client that hangs up this long after its last byte has waited for a reply, and so has given up."""
+
 
 class ConnectionState:
     """The state of one connection. It only ever moves towards the end."""

@@ -26,6 +26,7 @@ from enum import Enum, auto
 from typing import Any, Final
 
 from respkv import formats
+from respkv.config.settings import Settings
 from respkv.consensus.ledgers import REPEATABLE, SMALL_BYTES, WINDOW_BYTES, Fate, Numbered, fate_in, replies_bytes
 from respkv.consensus.tickets import Ledger, Ticket
 from respkv.coordinator.operations import Operations
@@ -59,6 +60,12 @@ _OVERTAKEN: Final = NoQuorumError("a later command of the pipeline has run first
 _NOT_HELD: Final = 0.0
 """The `Job.held_since` of a command whose wait for a leader has not begun."""
 _decode_ledger: Final = codec.decoder(Ledger)
+LONG_GAP_MIN_S: Final = 2.5
+
+
+def long_gap_s(settings: Settings) -> float:
+    """Return after how long any client may have given up. That is as long as a command may wait for a leader."""
+    return max(WAIT_TIMEOUTS * settings.request_timeout / 1000, LONG_GAP_MIN_S)
 
 
 class _Attempt(Job):

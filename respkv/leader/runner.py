@@ -6,6 +6,7 @@ its errors into replies, and stops early when the turn gets too long or a comman
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Container
 from typing import Final
 
@@ -36,6 +37,8 @@ from respkv.resp.writer import INTERNAL_ERROR
 from respkv.transport.bounds import bytes_in
 from respkv.versions.records import is_collection
 
+SERIES_PAUSE_MAX_S: Final = 0.1
+"""Commands that were put off run again within this time, after their version check."""
 RUN_BYTES_MAX: Final = 1 << 20
 """After this many bytes of replies, the rest of a batch waits for another turn. A long turn would look like a dead
 node."""
@@ -80,8 +83,12 @@ class CommandRunner:
         self._host, self._reservations = host, host.reservations
         self._growing = growing
         self._resume, self._leads, self._internal_error = resume, leads, internal_error
+        self.commands_total = 0
+        """How many commands it has run. The simulator charges CPU time for them."""
         self.resting_turn = -1
         """The last turn in which scripts took too long, or a batch made too many bytes."""
+        self._rested_at = self._resting_since = -math.inf
+        """When that was, and when the series of such turns began."""
         self._expired: list[Event | Message] = []
         """The events of the keys that the present rehearsal has found expired."""
         self.waits = BlockedCommands(
@@ -141,11 +148,21 @@ class CommandRunner:
             left_bytes -= len(job.reply) + max(len(written), bytes_in(job.words)) // WRITTEN_RATIO
             place += 1
         if left_bytes <= 0:
-            self.resting_turn = self._turn.number
+            self._rest()
         if self._reservations.is_followed:
             # A command that began to wait in this batch may have been served in it, too.
             batch.jobs = [job for job in dict.fromkeys(batch.jobs + served) if job.reply]
             self.waits.end_run()
+
+    def _rest(self) -> None:
+        if self._turn.now > self._rested_at + SERIES_PAUSE_MAX_S:
+            self._resting_since = self._turn.now
+        self.resting_turn, self._rested_at = self._turn.number, self._turn.now
+
+    def backlog_s(self) -> float:
+        """Return for how long one batch after the other has left commands for later."""
+        now = self._turn.now
+        return now - self._resting_since if now <= self._rested_at + SERIES_PAUSE_MAX_S else 0.0
 
     def _write_error(self, batch: CommandBatch, partition: int, *, is_deletion: bool) -> ClientError | None:
         """Return the error for writes if they are not possible now.
@@ -186,7 +203,7 @@ class CommandRunner:
                     )
                     return True
                 if not needed.keys and not needed.script:
-                    self.resting_turn = self._turn.number
+                    self._rest()
                 return False
             if self._reservations.is_followed:
                 served += self.waits.after(job)
@@ -227,6 +244,7 @@ class CommandRunner:
     def execute(self, job: Job) -> None:
         """Call the function of a command."""
         PULSE.announce(len(job.words))
+        self.commands_total += 1
         keyspace = self._keyspace
         keyspace.begin(job.keys, resp=job.resp, seen=job.seen)
         keyspace.note_partition(job.keys[0], job.partition)

@@ -18,6 +18,7 @@ error at once (Redis waits forever).
 from __future__ import annotations
 
 import re
+from collections import deque
 from typing import Final
 
 from respkv.config.quoting import split_words
@@ -32,6 +33,8 @@ _UNAUTHENTICATED_COUNT_MAX: Final = 10
 _UNAUTHENTICATED_BULK_BYTES_MAX: Final = 16 * 1024
 """The longest argument before authentication."""
 _LINE_BYTES_MAX: Final = 64 * 1024
+KEPT_STEP_BYTES: Final = 64
+"""A guess at the length of a command."""
 _TLS_HANDSHAKE: Final = 0x16
 """The first byte of a TLS connection."""
 
@@ -57,6 +60,7 @@ class RequestReader:
         "awaits_authentication",
         "bulk_bytes_max",
         "error",
+        "kept",
         "pending_bytes",
     )
 
@@ -75,6 +79,8 @@ class RequestReader:
         """The received bytes of an incomplete command. The caller limits them."""
         self.authenticated = authenticated
         """Whether the limits for authenticated clients apply."""
+        self.kept = bytearray()
+        """Input that `parse_kept` parses later. Parsed commands take five times the memory of their bytes."""
         self._held = bytearray()
         """Unparsed bytes: the beginning of a line or of a value."""
         self._words: list[bytes] = []
@@ -94,6 +100,16 @@ class RequestReader:
             else:
                 self._parse(data, commands)
         return commands
+
+    def parse_kept(self, commands: deque[list[bytes]], *, count: int) -> None:
+        """Parse the kept input until there are at least `count` commands. Only authenticated clients have any."""
+        kept, is_authenticated, step = self.kept, self.authenticated, KEPT_STEP_BYTES * (count - len(commands))
+        self.authenticated = True
+        while kept and len(commands) < count:
+            commands.extend(self.feed(bytes(kept[:step])))
+            del kept[:step]
+            step *= 2
+        self.authenticated = is_authenticated
 
     def _resume(self, data: bytes, commands: list[list[bytes]]) -> None:
         """Add a chunk to the unparsed bytes, and continue if it completes a line or a value."""

@@ -61,7 +61,6 @@ async def keep_house(reactor: Reactor) -> None:
         reactor.sockets.resume_listeners()
         reactor.peers.hear()
         facts.link_guard.check()
-        reactor.clients.report_hang_ups(reactor.clients.paused)
         reactor.clients.close_idle(now)
         reactor.clients.close_hoarders()
 

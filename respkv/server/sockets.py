@@ -19,6 +19,7 @@ from respkv.server.open_files import connection_limits
 
 READ: Final = select.EPOLLIN
 WRITE: Final = select.EPOLLOUT
+HUNG_UP: Final = select.EPOLLRDHUP
 BROKEN: Final = select.EPOLLHUP | select.EPOLLERR
 """epoll reports these events whatever a channel waits for."""
 ACCEPTS_PER_TURN_MAX: Final = 64

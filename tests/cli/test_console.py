@@ -216,6 +216,7 @@ def test_metrics_follow_the_conventions_and_the_dashboard_uses_them() -> None:
     fields |= {"respkv_write_refusals_oom": "4", "respkv_writes_disabled": "the disk is full"}
     fields |= {"tls_server_cert_serial": "0A", "tls_server_cert_expires_in_seconds": "0", "tls_ca_cert_serial": "none"}
     readings = {"x": reading(writes=5, latencies=((300, 2), (3_000_000, 1)), **fields)}
+    readings["x"].latency["queued_db3"] = [(400_000, 7)]
     margins = [Margin(database=1, region=name, nodes=count, current_copies=2) for name, count in (("eu", 0), ("us", 1))]
     text = exposition(nodes, readings, margins=margins).decode()
     families = {family.name: family for family in text_string_to_metric_families(text)}
@@ -239,6 +240,7 @@ def test_metrics_follow_the_conventions_and_the_dashboard_uses_them() -> None:
         (["h:1", "server"], 0)
     ]
     assert values["respkv_keys_written_total", "h:1"] == 5
+    assert values["respkv_queue_wait_seconds_count", "3", "h:1"] == 7
     assert values["respkv_loop_lag_seconds", "h:1"] == 0.05
     assert [
         values["respkv_write_duration_seconds_bucket", bound, "h:1"] for bound in ("0.00025", "0.0005", "2.5", "+Inf")

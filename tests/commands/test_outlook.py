@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from respkv.cli.status_summary import Line, summary
 from respkv.cluster import published
 from respkv.cluster.members import APPLICATION_KEYS_MAX, APPLICATION_TEXT_LEN_MAX
-from respkv.cluster.overview import Overview, encode_overview, mark_of_index
+from respkv.cluster.overview import LongestQueue, Overview, encode_overview, mark_of_index
 from respkv.commands.cluster.margins import Demand, Need, margin_of
 from respkv.commands.cluster.reports import Status
 from respkv.engine.archiving import Report
@@ -138,7 +138,8 @@ def test_the_largest_overview_can_be_published():
     marks = [mark_of_index((0, b"%d" % number)) for number in range(200)]
     times = {"started_unix_s": 10**12 - 1, "certificate_expires_unix_s": 10**12 - 1, "certificate_warning_s": 10**7 - 1}
     overview = Overview(*[2**63] * 4, marks, marks, 2**63, code="compiled", **times)
-    assert len(encode_overview(overview)) <= APPLICATION_TEXT_LEN_MAX
+    for queue in None, LongestQueue(10**9, 10**9, 15, "f" * 8):
+        assert len(encode_overview(overview._replace(queue=queue))) <= APPLICATION_TEXT_LEN_MAX
 
 
 def test_a_node_has_room_for_all_that_it_can_publish():

@@ -6,9 +6,8 @@ import pytest
 
 from respkv.engine.table import COMMANDS
 from respkv.node import turns
-from respkv.node.clients import dispatch
 from respkv.node.node import Node
-from respkv.storage.load_queue import KEYS_MAX
+from respkv.storage.load_queue import KEYS_MAX, LoadQueue
 from tests.support.harness import Connection, World, split_replies
 from tests.support.script import ask, play
 
@@ -150,16 +149,14 @@ def test_without_a_quorum_for_all_keys_nothing_is_done() -> None:
 
 
 @pytest.mark.slow
-def test_an_overloaded_node_refuses_a_transaction_as_a_whole_or_not_at_all(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dispatch, "WAITING_MAX", 100)
+def test_a_node_with_an_overloaded_disk_refuses_a_transaction_as_a_whole() -> None:
     world = World(3)
-    crowd, client = world.connect(0), world.connect(0)
+    client = world.connect(0)
     client.ask("MULTI", *[f"SET k{number} v" for number in range(5)])
-    crowd.ask("MULTI", *[f"INCR c{number}" for number in range(500)])
-    crowd.post("EXEC")
-    assert client.ask("EXEC").startswith(b"-BUSY too many requests wait")
-    assert split_replies(crowd.replies(1)[len(b"*500\r\n") :]) == [b":1\r\n"] * 500
-    assert client.ask("GET k1", "MULTI", "SET k1 v", "EXEC").endswith(b"*1\r\n+OK\r\n")
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        monkeypatch.setattr(LoadQueue, "is_full", True)
+        assert client.ask("EXEC").startswith(b"-BUSY too many requests wait for the disk")
+    assert client.ask("GET k1", "MULTI", "SET k1 v", "EXEC") == b"$-1\r\n+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n"
 
 
 # --- WATCH

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from respkv.node.clients.gaps import LONG_GAP_MIN_S
+from respkv.engine.retries import LONG_GAP_MIN_S
 from tools.cluster.harness import running_cluster, wait_until
 from tools.cluster.wire import packed
 

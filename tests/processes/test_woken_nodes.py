@@ -16,7 +16,7 @@ import redis
 from redis.backoff import ExponentialBackoff
 from redis.retry import Retry
 
-from respkv.node.clients.gaps import LONG_GAP_MIN_S
+from respkv.engine.retries import LONG_GAP_MIN_S
 from respkv.server.sockets import ACCEPTS_PER_TURN_MAX
 from tests.support.certificates import Authority
 from tools.cluster.harness import HOST, PATIENCE_S, free_ports, running_cluster, wait_until

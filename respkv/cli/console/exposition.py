@@ -15,7 +15,7 @@ from prometheus_client.registry import Collector
 from respkv import formats
 from respkv.cli.console.history import Reading
 from respkv.cli.link_warnings import has_late_certificate
-from respkv.commands.cluster.reports import Database, Margin, Node
+from respkv.commands.cluster.reports import QUEUED_PREFIX, Database, Margin, Node
 from respkv.config.quoting import printable
 from respkv.errors import WRITE_REFUSALS
 
@@ -45,6 +45,16 @@ COUNTERS: Final = (
         "respkv_slow_clients_closed",
         "Clients that were closed because they read their replies too slowly.",
         ("respkv_clients_closed_for_unread_replies",),
+    ),
+    Field(
+        "respkv_overload_refusals",
+        "Times that a client has queued for too long, and its commands got BUSY.",
+        ("respkv_overload_refusals",),
+    ),
+    Field(
+        "respkv_stale_clients_closed",
+        "Clients that were closed because their commands went stale in a pause, fault or queue.",
+        ("respkv_clients_closed_as_stale",),
     ),
     Field("respkv_internal_errors", "Unexpected exceptions.", ("respkv_internal_errors",)),
     Field("respkv_read_repairs", "Keys fixed by read repair.", ("respkv_read_repairs",)),
@@ -102,6 +112,13 @@ COUNTERS: Final = (
 GAUGES: Final = (
     Field("respkv_uptime_seconds", "Time since the start of the process.", ("uptime_in_seconds",)),
     Field("respkv_clients", "Connected clients.", ("connected_clients",)),
+    Field("respkv_clients_queued", "Clients whose commands wait because of overload.", ("respkv_clients_queued",)),
+    Field(
+        "respkv_queue_delay_seconds",
+        "The longest present wait of a client that queues because of overload.",
+        ("respkv_queue_delay_ms",),
+        1e-3,
+    ),
     Field(
         "respkv_nodes_counting",
         "Nodes whose answers count for quorums, as this node sees it.",
@@ -242,11 +259,9 @@ class _Readings(Collector):
         for key, (title, text) in HISTOGRAMS.items():
             histogram = HistogramMetricFamily(title, text, labels=["node"])
             for name, reading in self._readings.items():
-                pairs = list(reading.latency.get(key, ()))
-                # A node counts in finer steps. Their upper bounds are taken for the durations.
-                total_s = sum(bound_us * count for bound_us, count in pairs) * MICROSECONDS
-                histogram.add_metric([name], buckets=_cumulative(pairs), sum_value=total_s)
+                _add_durations(histogram, [name], reading.latency.get(key, ()))
             yield histogram
+        yield self._of_queues()
         yield from self._of_refusals()
         yield self._of_problems()
         yield self._of_certificates()
@@ -255,6 +270,15 @@ class _Readings(Collector):
         yield from self._of_archives()
         yield from self._of_regions()
         yield from self._of_databases()
+
+    def _of_queues(self) -> Metric:
+        text = "How long clients queued before their commands began. Only for databases that were overloaded."
+        waits = HistogramMetricFamily("respkv_queue_wait_seconds", text, labels=["node", "database"])
+        for name, reading in self._readings.items():
+            for key, pairs in reading.latency.items():
+                if key.startswith(QUEUED_PREFIX):
+                    _add_durations(waits, [name, printable(key.removeprefix(QUEUED_PREFIX))], pairs)
+        return waits
 
     def _of_refusals(self) -> Iterator[Metric]:
         text = "Writes of clients that were refused, with the first word of the error as the label `cause`."
@@ -369,13 +393,15 @@ class _Readings(Collector):
         yield from (quorum, leader)
 
 
-def _cumulative(pairs: Iterable[tuple[int, int]]) -> list[tuple[str, float]]:
+def _add_durations(histogram: HistogramMetricFamily, labels: list[str], pairs: Iterable[tuple[int, int]]) -> None:
+    """A node counts in finer steps. Their upper bounds are taken for the durations."""
     pairs = list(pairs)
     steps = [
         (str(bound_s), sum(count for us, count in pairs if us * MICROSECONDS <= bound_s))
         for bound_s in HISTOGRAM_BOUNDS_S
     ]
-    return [*steps, ("+Inf", sum(count for _, count in pairs))]
+    total_s = sum(bound_us * count for bound_us, count in pairs) * MICROSECONDS
+    histogram.add_metric(labels, buckets=[*steps, ("+Inf", sum(count for _, count in pairs))], sum_value=total_s)
 
 
 def exposition(

@@ -26,6 +26,7 @@ LEVELS: Final = {
     "siblings": ("respkv_keys_with_siblings",),
     "clients": ("connected_clients",),
     "blocked_clients": ("blocked_clients",),
+    "queued_clients": ("respkv_clients_queued",),
     "memory_bytes": ("used_memory_rss",),
     "disk_bytes": ("respkv_disk_log_bytes_on_disk", "respkv_disk_tables_bytes_on_disk"),
 }

@@ -130,6 +130,8 @@ def _effect(picture: Picture) -> str:
         return "Not all nodes store writes"
     if any(harms_commands(node) for node in picture.status.nodes):
         return "Some commands can be slow or fail"
+    if any(node.queue for node in picture.status.nodes):
+        return "Commands queue because of overload"
     if any(refuses_scripts(node.unfinished) for node in picture.status.nodes):
         return "Some scripts are refused with -CROSSSLOT, or for listing keys"
     return "Every database in use can be read and written" if picture.status.databases else "No database has keys"

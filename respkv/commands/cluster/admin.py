@@ -14,7 +14,7 @@ from respkv.commands.cluster.members import (
     ports_for,
     yes_or_no,
 )
-from respkv.commands.cluster.reports import Replica, Whereabouts
+from respkv.commands.cluster.reports import QUEUED_PREFIX, Replica, Whereabouts
 from respkv.commands.shared.options import options_in
 from respkv.config.checks import quorum_problems
 from respkv.config.directive import QUORUM_WORDS
@@ -329,7 +329,8 @@ def respkv_latency(request: Request) -> bytes:
     """Returns as JSON how long reads and writes waited for their quorum, and how long other replicas took to answer.
 
     Each histogram is a list of pairs: an upper bound in microseconds, and how many were between the bound \
-    before and this one.
+    before and this one. Under overload, `queued_db0` and so on tell how long clients queued before their commands \
+    began.
     """
     statistics = request.context.coordinator.statistics
     found = {
@@ -338,6 +339,7 @@ def respkv_latency(request: Request) -> bytes:
         "replica_reads": statistics.replica_reads,
         "replica_writes": statistics.replica_writes,
         "network": statistics.network,
+        **{f"{QUEUED_PREFIX}{number}": each for number, each in request.context.statistics.queues.waits.items()},
     }
     return bulk(msgspec.json.encode({name: histogram.buckets() for name, histogram in found.items()}))
 

@@ -1,4 +1,4 @@
-"""The parts of RESPKV STATUS that show trouble before it comes: margins, memory, certificates and indexes."""
+"""The parts of RESPKV STATUS that show trouble before it comes: margins, memory, queues, certificates, indexes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from respkv.cluster.overview import CERTIFICATE_WARNING_S_MAX, decode_overview, mark_of_index
 from respkv.cluster.published import OVERVIEW
 from respkv.commands.cluster.margins import STOPPED, Nodes, margin_of
-from respkv.commands.cluster.reports import Database, Index, Margin, Memory, Node, SetAside
+from respkv.commands.cluster.reports import Database, Index, Margin, Memory, Node, Queue, SetAside
 from respkv.engine.context import Context
 from respkv.ids import NodeId
 
@@ -55,6 +55,14 @@ def set_aside_in(text: object) -> SetAside | None:
     if overview is None or not overview.set_aside_bytes:
         return None
     return SetAside(bytes=overview.set_aside_bytes, is_redundant=overview.is_set_aside_redundant)
+
+
+def queue_in(text: object) -> Queue | None:
+    overview = decode_overview(text)
+    if overview is None or overview.queue is None:
+        return None
+    clients, delay_ms, database, leader = overview.queue
+    return Queue(clients=clients, delay_ms=delay_ms, database=database, leader=leader or None)
 
 
 def code_in(text: object) -> str | None:

@@ -6,6 +6,9 @@
 `order`          decides which commands of a pipeline may be under way together.
 `shortcuts`      decides which commands may skip the general path.
 `schedule`       decides which sessions go on.
+`lanes`          makes commands wait before they begin, under overload.
+`windows`        says how many commands may be under way at once.
+`cpu_delays`     measures for how long work waits for a CPU on each node.
 `offered`        refuses the commands that the mode of a connection lacks.
 `failures`       finds the errors for which `close-on-timeout` closes a connection.
 `redirects`      sends cluster clients to other nodes.

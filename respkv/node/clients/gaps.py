@@ -24,19 +24,16 @@ from typing import Final
 
 from respkv.cluster.detector import BUSY_MAX_S
 from respkv.config.settings import Settings
-from respkv.engine.retries import WAIT_TIMEOUTS
+from respkv.engine.connection_state import WAITED_S
+from respkv.engine.retries import LONG_GAP_MIN_S, long_gap_s
 from respkv.node import turns
 from respkv.node.clients.admission import Admission
 from respkv.node.clients.dispatch import Dispatcher
 from respkv.node.clients.session import Session
 from respkv.transport.turn import GAP_S
 
-WAITED_S: Final = 0.1
-"""A client that hangs up this long after its last byte has waited for a reply."""
 IDLE_MAX_S: Final = 0.3
 """An idle node runs a turn this often, whatever `gossip-interval` is. Otherwise it would take its rest for a gap."""
-LONG_GAP_MIN_S: Final = 2.5
-"""A long gap is as long as a command may wait for a leader. A low `request-timeout` does not shorten it below this."""
 SILENT_ROUNDS_MIN: Final = 5
 """The silence of the peers is a long gap only after this many rounds of gossip."""
 NODES_MIN: Final = 3
@@ -66,7 +63,7 @@ class Gaps:
         """When the last long gap was noticed."""
 
     def apply_settings(self, settings: Settings) -> None:
-        self._long_pause_s = max(WAIT_TIMEOUTS * settings.request_timeout / 1000, LONG_GAP_MIN_S)
+        self._long_pause_s = long_gap_s(settings)
         silence_s = max(self._long_pause_s, SILENT_ROUNDS_MIN * settings.gossip_interval / 1000)
         if silence_s < self._long_silence_s:
             self._heard_at = max(self._heard_at, self._turn.now)  # The silence so far was normal.

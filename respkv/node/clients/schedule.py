@@ -22,9 +22,11 @@ from respkv.coordinator.batches import LONG_VALUE_BYTES, ReplySlot
 from respkv.coordinator.coordinator import Coordinator
 from respkv.engine.client import Client
 from respkv.engine.pause import ClientPause
+from respkv.engine.spec import Command
 from respkv.keyspace.limits import Limits
 from respkv.node.clients.order import PipelineOrder
 from respkv.node.clients.script_pipelines import PipelinedJob
+from respkv.node.clients.windows import Grant, LaneName
 
 LONG_BYTES_MAX: Final = 8 << 20
 """Clients ask for no more long values while `RequestStats.long_bytes` is greater. Replicas send them all at once, and
@@ -42,11 +44,29 @@ node's time."""
 class ScheduledClient(Client):
     """A session, as the schedule and the dispatcher see it."""
 
-    __slots__ = ("begin_by", "is_pipelining", "order", "scripts", "sent_texts")
+    __slots__ = (
+        "begin_by",
+        "counted",
+        "counted_in",
+        "grant",
+        "in_flight_max",
+        "is_pipelining",
+        "order",
+        "queued_in",
+        "scripts",
+        "sent_texts",
+    )
 
     def __init__(self, client_id: int, *, address: str, local_address: str, now: float) -> None:
         super().__init__(client_id, address=address, local_address=local_address, now=now)
         self.order = PipelineOrder()
+        self.in_flight_max = 0
+        """How many commands may be pending. It grows during a long pipeline, unless the replies are long."""
+        self.counted = 0
+        self.counted_in = 0
+        self.grant: Grant | None = None
+        self.queued_in: LaneName | None = None
+        """These four belong to `lanes`: the commands in the node's window, its generation then, and the lane."""
         self.begin_by: float | None = None
         """When the backlog begins at the latest, if it waits because the node is starting. Otherwise None."""
         self.is_pipelining = False
@@ -72,6 +92,21 @@ class ScheduledClient(Client):
 
     def resume(self) -> None:
         """Go on with the backlog."""
+        raise NotImplementedError
+
+    def look_up(self, words: list[bytes]) -> tuple[Command | None, list[bytes]]:
+        """Return the command of some words, and the words with its true name."""
+        raise NotImplementedError
+
+    def has_unparsed_input(self) -> bool:
+        raise NotImplementedError
+
+    def parse_ahead(self, count: int) -> None:
+        """Parse waiting input until the backlog has so many commands."""
+        raise NotImplementedError
+
+    def refuse_backlog(self) -> None:
+        """Let the commands that have not begun get -BUSY."""
         raise NotImplementedError
 
     def hold_for_slices(self, key: bytes, reply_slot: ReplySlot) -> bool:
@@ -124,6 +159,8 @@ class ClientSchedule:
         """Sessions that have run enough commands in this turn."""
         self.long_readers: dict[ScheduledClient, None] = {}
         """Sessions that wait to read long values, in order."""
+        self.malformed: dict[int, None] = {}
+        """The clients that have sent bytes that are not a request."""
         self._reply_bytes = 0
         self.is_full = False
         """Whether no further command may begin in this turn (rule 5)."""

@@ -17,6 +17,7 @@ from respkv.errors import Outcome, OverloadedError
 from respkv.node.clients.dispatch import Dispatcher
 from respkv.node.clients.session import Session
 from respkv.resp.writer import array
+from respkv.storage.load_queue import DISK_OVERLOADED
 from respkv.transport.bounds import bytes_in
 
 
@@ -127,8 +128,8 @@ def run_transaction(
 
     The quorums of all keys are checked before the first command begins, so that all commands begin or none.
     """
-    if dispatcher.overloaded:
-        raise OverloadedError(dispatcher.overloaded, outcome=Outcome.NOTHING_DONE)
+    if dispatcher.is_disk_overloaded:
+        raise OverloadedError(DISK_OVERLOADED, outcome=Outcome.NOTHING_DONE)
     context, coordinator = dispatcher.context, dispatcher.coordinator
     lines = [
         (command, words, command.keys.of(words)) for command, words in with_stored_names(context, client.prefix, queued)

@@ -13,6 +13,7 @@ from respkv.errors import ClientError, PeerProtocolError
 from respkv.leader.summaries import SUMMARIES
 from respkv.metrics import NodeStatistics
 from respkv.node.clients.command_stats import CommandStats
+from respkv.node.clients.cpu_delays import BACKLOG
 from respkv.node.membership.positions import POSITION
 from respkv.node.peers.late_calls import LateCalls
 from respkv.node.peers.lost_answers import ANSWERED, LostAnswers
@@ -21,9 +22,11 @@ from respkv.transport.rpc_methods import UNKNOWN_RPC, RpcHandler
 from respkv.transport.steps import RpcRequest
 
 AT_ONCE = frozenset(
-    each.name for each in (SPREAD_CONFIG, WAITS, ANSWERED, SUBSCRIPTIONS, SUMMARIES, POSITION, DISCONNECT)
+    each.name for each in (SPREAD_CONFIG, WAITS, ANSWERED, SUBSCRIPTIONS, SUMMARIES, POSITION, DISCONNECT, BACKLOG)
 )
 """RPCs that do not wait for earlier requests, even if those need the disk."""
+FREQUENT = frozenset((COMMANDS.name, BACKLOG.name))
+"""RPCs that would crowd the others out of `lost_answers`."""
 
 
 class RpcServer:
@@ -59,7 +62,7 @@ class RpcServer:
         assert len(self._handlers) == len(handlers), "two RPCs have the same name"
 
     def serve(self, request: RpcRequest) -> None:
-        if request.name != COMMANDS.name and request.source != self._coordinator.me:
+        if request.name not in FREQUENT and request.source != self._coordinator.me:
             self.lost_answers.watch(request)
         if request.name not in self._handlers:
             request.answer(UNKNOWN_RPC)

@@ -12,7 +12,7 @@ from respkv import formats
 from respkv.background.local_node import LocalNode
 from respkv.cluster import published
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
-from respkv.cluster.overview import DISABLED, Overview, encode_overview, mark_of_index
+from respkv.cluster.overview import DISABLED, LongestQueue, Overview, encode_overview, mark_of_index
 from respkv.config.link_policy import unfinished_changes
 from respkv.config.memory import resident_bytes_max_of
 from respkv.config.settings import Settings
@@ -20,7 +20,7 @@ from respkv.engine.latencies import estimate_untimed
 from respkv.engine.process_facts import ProcessFacts
 from respkv.engine.table import all_entries
 from respkv.leader.waking import Waking
-from respkv.metrics import NodeStatistics, SlowEvents
+from respkv.metrics import QUEUE_REPORTED_S, NodeStatistics, SlowEvents
 from respkv.node.upkeep.change_streams import LATE_S, ChangeStreams
 from respkv.node.upkeep.refused_scripts import RefusedScripts
 from respkv.node.upkeep.startup_scan import StartupScan
@@ -222,8 +222,16 @@ class Cron:
                 code=DISABLED if self._facts.is_compiled_code_off else self._facts.code,
                 certificate_expires_unix_s=certificates.contexts.expires_unix_s if certificates else 0,
                 certificate_warning_s=certificates.contexts.warning_s if certificates else 0,
+                queue=self._longest_queue(),
             )
             self._membership.publish(published.OVERVIEW, encode_overview(overview))
+
+    def _longest_queue(self) -> LongestQueue | None:
+        queues = self._statistics.queues
+        if queues.delay_s < QUEUE_REPORTED_S:
+            return None
+        leader = queues.target[: published.ID_DIGITS] if queues.target in self._cluster.members else ""
+        return LongestQueue(queues.clients_count, round(queues.delay_s * 1000), queues.database, leader)
 
     def _publish_unless_empty(self, name: str, value: str | int) -> None:
         if value or self._membership.application_value(self._me, name):

@@ -9,7 +9,7 @@ const CHARTS = [
   ["Requests per second", count, { reads: "reads", writes: "writes" }],
   ["Errors per second", count, { errors: "all", refused: "no quorum", timeouts: "timeouts" }],
   ["Replication lag", lag, { lag_ms: "longest" }],
-  ["Clients of all nodes", count, { clients: "connected", blocked_clients: "blocked" }],
+  ["Clients of all nodes", count, { clients: "connected", blocked_clients: "blocked", queued_clients: "queued" }],
   ["Read quorum latency", milliseconds, { reads_p50_ms: "p50", reads_p99_ms: "p99" }],
   ["Write quorum latency", milliseconds, { writes_p50_ms: "p50", writes_p99_ms: "p99" }],
   ["Pending hints", count, { hints: "hints" }],
