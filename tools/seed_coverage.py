@@ -26,7 +26,7 @@ WITH_SHARDS: Final = (
     {Feature.INDEXES, Feature.DOCUMENTS, Feature.FILTERS, Feature.BACKUPS},
     {Feature.REGIONS, Feature.SINGLE_LEADER, Feature.LINEARIZABLE, Feature.EVICTION, Feature.CHANGE_STREAMS},
     {Feature.KIND_CHANGE, Feature.DISTRIBUTED},
-    {Feature.MEMBERS, Feature.FACTOR, Feature.GRAY},
+    {Feature.MEMBERS, Feature.FACTOR, Feature.GRAY, Feature.OVERLOAD},
     {Feature.ABSENCE, Feature.COPIES, Feature.EDITS},
 )
 """All features but shards, in sets that a few seeds can play."""

@@ -49,6 +49,7 @@ KINDS = (
     "--waking",
     "--operator",
     "--pipelines",
+    "--overload",
     "--paged",
     "--mixed --paged",
     "--mixed --with 'change streams'",

@@ -12,6 +12,7 @@ python tools/simulate.py --seeds 1:200 --gray             # seeds with one gray 
 python tools/simulate.py --seeds 1:3 --gray --nodes 24    # the same on a large cluster (see also large_cluster.py)
 python tools/simulate.py --seeds 1:200 --waking           # short seeds in which clients give up on a paused node
 python tools/simulate.py --seeds 1:200 --pipelines        # short seeds that check the order of pipelines
+python tools/simulate.py --seeds 1:200 --overload         # short seeds in which clients flood the cluster
 python tools/simulate.py --coverage                       # check that all features, faults and their pairs happen
 python tools/simulate.py --planted                        # check that planted bugs are found
 python tools/simulate.py --planted --regions              # show how soon seeds find those that concern regions
@@ -41,6 +42,7 @@ if "--planted" not in sys.argv:
     load_compiled()
 
 from respkv.simulation.features import PAIRS, Encounter, Feature, Pair
+from respkv.simulation.floods import draw_flood
 from respkv.simulation.gray.gray_scenario import PROMISES, draw_gray
 from respkv.simulation.gray.waking_scenario import draw_waking
 from respkv.simulation.linearizable.linearizable_scenario import draw_linearizable
@@ -116,6 +118,8 @@ def play_seed(seed: int, options: argparse.Namespace, *, keep_trace: bool = Fals
         scenario = draw_waking(seed, nodes=options.nodes)
     elif options.pipelines:
         scenario = draw_pipelines(seed, nodes=options.nodes)
+    elif options.overload:
+        scenario = draw_flood(seed, nodes=options.nodes)
     elif options.operator:
         scenario = draw_operator(seed)
     elif options.mixed:
@@ -299,6 +303,7 @@ def build_parser() -> argparse.ArgumentParser:
     kinds.add_argument("--gray", action="store_true", help="play short seeds with one gray failure of one node")
     kinds.add_argument("--waking", action="store_true", help="play short seeds in which a node is paused or cut off")
     kinds.add_argument("--pipelines", action="store_true", help="play short seeds that check the order of pipelines")
+    kinds.add_argument("--overload", action="store_true", help="play short seeds in which clients flood the cluster")
     kinds.add_argument("--operator", action="store_true", help="play an operator's right and wrong actions on files")
     parser.add_argument(
         "--with",
@@ -334,8 +339,8 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         parser.error("--nodes cannot be used with --regions or --mixed: the seed decides the size of each region")
     if options.operator and (options.nodes or options.forced or options.paged):
         parser.error("--nodes, --with and --paged cannot be used with --operator: these seeds have no load")
-    if (options.pipelines or options.waking) and (options.forced or options.paged):
-        parser.error("--with and --paged cannot be used with --pipelines or --waking")
+    if (options.pipelines or options.waking or options.overload) and (options.forced or options.paged):
+        parser.error("--with and --paged cannot be used with --pipelines, --waking or --overload")
     if options.forced and options.regions:
         parser.error("--with cannot be used with --regions")
     if options.gray and (options.paged or (options.nodes or 3) < 3):

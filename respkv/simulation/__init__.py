@@ -34,6 +34,7 @@ Its clients:
 `history`       the recorded requests, and what they tell about each key
 `cuts`          a cut as a client sees it after a restore
 `pipelines`     seeds with `--pipelines`: their clients, and the checks of program order
+`floods`        seeds with `--overload`: more commands than the cluster can run, and the checks of who is served
 `endings`       clients that close or reset their connections in a pipeline, and the check that a prefix of it has run
 
 Folders:

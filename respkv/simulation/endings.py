@@ -5,7 +5,8 @@ node sends after the client has left.
 
 Check 1: Each reply belongs to its command. In particular, a wait without a timeout never gets nil.
 Check 2: The writes that have run are a prefix of the pipeline. Only one with an error reply may be missing from it.
-Check 3: While nothing fails, all commands that reached the node run, except a wait and what follows it.
+Check 3: While nothing fails, all commands that reached the node run, except a wait and what follows it. With narrow
+lanes that holds only for a client that leaves at once, because one that gives up in a queue is closed.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ ENDS: Final = ("half-close", "full close", "reset", "eviction")
 """In an eviction, the server closes the socket, as for `maxmemory-clients`."""
 DELAYS_S: Final = (0.001, 0.02, 0.3, 0.6)
 """The longest time from the last command to the end. A client that has waited for 0.1 s has given up."""
+AT_ONCE_S: Final = 0.09
 SETTLE_S: Final = 30.0
 _SET: Final = b"return redis.call('SET', KEYS[1], 1)"
 _NO_REPLY: Final = object()
@@ -62,6 +64,8 @@ class _Client:
         self.process, self.database, self.end = process, database, end
         self.commands = [_Command([b"SELECT", b"%d" % database], b"OK")]
         self.replies: list[object] = []
+        self.waited_s = 0.0
+        """The time from its last command to the end."""
         self._world, self._reader = world, hiredis.Reader()
         self._resets_at_reply = False
         client_id = process.open_channel(self)
@@ -116,7 +120,8 @@ class Endings(Programs):
         """`is_calm` promises that no node fails, and that none pauses for long."""
         super().__init__(world, random.Random(f"endings {world.scenario.seed}"))
         self._databases, self._count, self._is_calm = databases, count, is_calm
-        self._page = b"x" * self.rng.choice(PAGE_BYTES)
+        # In a flood, sending long values would cost more CPU time than all commands.
+        self._page = b"x" * (self.rng.choice(PAGE_BYTES) if world.scenario.flood is None else PAGE_BYTES[0])
         self._numbers = itertools.count()
         self._clients: list[_Client] = []
 
@@ -145,7 +150,8 @@ class Endings(Programs):
         if rng.random() < 0.3:
             schedule.after(rng.uniform(0.0, 0.01), partial(client.set_reading, is_on=False))
             schedule.after(rng.uniform(0.01, 0.5), partial(client.set_reading, is_on=True))
-        yield rng.uniform(0.0, rng.choice(DELAYS_S))
+        client.waited_s = rng.uniform(0.0, rng.choice(DELAYS_S))
+        yield client.waited_s
         client.leave()
 
     def _draw_pipeline(self) -> list[_Command]:
@@ -202,6 +208,7 @@ class Endings(Programs):
         if missing != writes[-len(missing) :] or missing[0] < len(replies):
             return f"command {missing[0] + 1} has not run, although it has a reply or a later one has run"
         follows_wait = any(each.reply is _NO_REPLY for each in commands[: missing[0]])
-        if self._is_calm and client.end != "eviction" and not follows_wait:
+        may_be_closed = client.end == "eviction" or (self.world.scenario.narrow_lanes and client.waited_s > AT_ONCE_S)
+        if self._is_calm and not may_be_closed and not follows_wait:
             return f"the commands from {missing[0] + 1} on were dropped"
         return ""

@@ -30,6 +30,7 @@ These are the effects that count:
 - a change of N: partitions gain or lose copies after `CONFIG SET replication-factor`.
 - gray failures: one lasts.
 - shards: a client gets a reply from them.
+- overload: a client has queued in a lane. Such seeds have narrow lanes, so a few clients are enough.
 - change streams: a client applies new entries to its copy.
 """
 
@@ -69,6 +70,7 @@ class Feature(enum.StrEnum):
     GRAY = "gray failures"  # A node hangs, flaps or loses packets, or one of its connections is dead.
     CHANGE_STREAMS = "change streams"  # A client applies new entries to its copy.
     SHARDS = "shards"  # A client gets a reply from a database 0 with shards.
+    OVERLOAD = "overload"  # A client has queued in a lane.
 
 
 OF_KEYS: Final = frozenset(

@@ -35,6 +35,10 @@ class Overload:
     """The mean wait for the processor."""
     spread: float = 1.0
     """Gaps are log-normal with this sigma. With 1, one in a hundred is six times as long as the mean."""
+    client_s: float = 0.0
+    leader_s: float = 0.0
+    """What a command costs its client's node, and the leader that runs it. With such costs, what a turn sends leaves
+    only at its end."""
 
 
 class Processor:
@@ -42,7 +46,7 @@ class Processor:
 
     def __init__(self, overload: Overload, rng: random.Random, *, now: float) -> None:
         assert 0 < overload.share < 1
-        self._overload = overload
+        self.overload = overload
         self._rng = rng
         self._slice_s = overload.gap_s * overload.share / (1 - overload.share)
         self._slice_at = now
@@ -50,7 +54,7 @@ class Processor:
 
     def available_at(self, when: float) -> float:
         """Return the first moment from `when` on at which the process runs. Calls must not go back in time."""
-        gap_s, sigma = self._overload.gap_s, self._overload.spread
+        gap_s, sigma = self.overload.gap_s, self.overload.spread
         while self._slice_at + self._slice_s <= when:
             self._slice_at += self._slice_s + self._rng.lognormvariate(math.log(gap_s) - sigma * sigma / 2, sigma)
         return max(when, self._slice_at)

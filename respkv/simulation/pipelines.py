@@ -54,6 +54,7 @@ def draw_pipelines(seed: int, *, nodes: int | None = None) -> Scenario:
         seed=seed,
         nodes=nodes or drawn,
         has_pipelines=True,
+        narrow_lanes=random.Random(f"narrow lanes {seed}").random() < 0.3,
         databases=(rng.choice((0, 1)),),
         features=frozenset([Feature.LONG_SCRIPTS] if has_long_scripts else []),
         directives=directives,

@@ -64,6 +64,25 @@ class Paging:
 
 
 @dataclass(frozen=True, kw_only=True)
+class Flood:
+    """More commands than the cluster can run (see `floods`)."""
+
+    database: int
+    connections: int
+    depth: int
+    """How many commands each connection sends at once."""
+    work_s: float
+    """For how long one pipeline of each connection keeps the leaders busy."""
+    is_spread: bool = False
+    """Whether the keys have many leaders. Otherwise they have one hash tag."""
+    fault: str = ""
+
+    def __str__(self) -> str:
+        spread = " spread" * self.is_spread
+        return f"flood={self.connections}x{self.depth} in db{self.database}{spread} work={self.work_s}s"
+
+
+@dataclass(frozen=True, kw_only=True)
 class Scenario:
     """Everything that is decided before the first event."""
 
@@ -204,6 +223,10 @@ class Scenario:
     """Whether one healthy node of such a seed acts like an earlier release."""
     has_pipelines: bool = False
     """Whether the load is that of a seed with `--pipelines` (see `pipelines`)."""
+    flood: Flood | None = None
+    """The load of a seed with `--overload`."""
+    narrow_lanes: bool = False
+    """Whether the lanes of all nodes stay engaged, and let few commands begin at once (see `small_steps`)."""
     actions: tuple[tuple[str, int], ...] = ()
     """What an operator does in place of a load, each with the seed of its details (see `operator_run`)."""
 
@@ -467,6 +490,7 @@ class Scenario:
                 "has_earlier_release",
                 "has_pipelines",
                 "moves",
+                "narrow_lanes",
                 "operates",
                 "paging",
                 "reaps",
@@ -482,6 +506,8 @@ class Scenario:
             features.append(f"regions={sizes} round-trip={self.round_trip_s * 1000:.0f}ms")
         for name in ("spared", "leaving", "lost", "backups", "restores", "shards", "slice_members"):
             features += [f"{name}={getattr(self, name)}"] if getattr(self, name) else []
+        if self.flood is not None:
+            features.append(str(self.flood))
         if self.replaced is not None:
             features.append(f"replaced=n{self.replaced}")
         if self.kinds:

@@ -13,6 +13,7 @@ from respkv.commands.server import user_changes
 from respkv.commands.sorted_sets import slices as range_slices
 from respkv.datatypes import comparison
 from respkv.datatypes.elements import directory, runs, sections
+from respkv.node.clients import lanes, session, windows
 from respkv.repair.anti_entropy import collection_sync, spilled_runs
 from respkv.repair.rebalancing import partition_transfer
 from respkv.search import effort, index, segments
@@ -39,6 +40,14 @@ SMALL_BACKUPS: Final = ((large_rows, "WHOLE_BYTES_MAX", 100), (range_merge, "RAN
 """Small steps for backups. Seeds with paging use them."""
 SMALL_READS: Final = ((load_queue, "PIECE_BYTES", 100), (collection_sync, "SCATTERED_BYTES", 100))
 """Small steps for background work on cold data. Some seeds with paging use them."""
+NARROW_LANES: Final = (
+    (lanes, "NODE_WINDOW_MIN", 0),
+    (lanes, "LANE_WINDOW_MIN", 1),
+    (windows, "MEMORY_S", 0.002),
+    (windows, "MEMORY_MAX_S", 0.002),
+    (session, "PARSED_AT_ONCE_BYTES", 0),
+)
+"""With these, a few clients queue as thousands do, and their pipelines and transactions run in many grants."""
 PAGING: Final = (
     (sections, "SECTION_BYTES_MAX", "section_bytes"),
     (directory, "UNITS_MAX", "page_units"),
@@ -67,8 +76,10 @@ def has_small_reads(scenario: Scenario) -> bool:
 def drawn_sizes(scenario: Scenario) -> Iterator[None]:
     """Set the constants that a scenario has drawn."""
     rng = random.Random(f"search sizes {scenario.seed}")
-    drawn = [each for each in SMALL if Feature.INDEXES in scenario.features and rng.random() < 0.5]
+    drawn: list[tuple[object, str, object]] = []
+    drawn += [each for each in SMALL if Feature.INDEXES in scenario.features and rng.random() < 0.5]
     drawn += SMALL_MOVES if scenario.stocked and rng.random() < 0.8 else ()
+    drawn += NARROW_LANES if scenario.narrow_lanes else ()
     drawn.append((sections, "CELLS_MAX", scenario.section_cells))
     if random.Random(f"long values {scenario.seed}").random() < 0.5:
         drawn.append((runs, "LONG_CELLS_MIN", scenario.section_cells + 1))

@@ -21,6 +21,7 @@ from respkv.simulation.clients import Client, Reader, unanswered
 from respkv.simulation.disk import ProcessDied
 from respkv.simulation.faults import Faults
 from respkv.simulation.features import Encounter, Pair
+from respkv.simulation.floods import play_flood
 from respkv.simulation.forgetting import Forgetting
 from respkv.simulation.gray.gray_run import GrayRun
 from respkv.simulation.gray.waking import play_waking
@@ -102,7 +103,7 @@ def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
 
 def _judge(scenario: Scenario, *, keep_trace: bool) -> Verdict:
     world = World(scenario, keep_trace=keep_trace)
-    has_own_load = bool(scenario.gray or scenario.gap)
+    has_own_load = bool(scenario.gray or scenario.gap or scenario.flood)
     load = None if scenario.linearizable is None or has_own_load else LinearizableLoad(world, scenario.linearizable)
     backups, encounters = Backups(world), Encounters(world)
     try:
@@ -110,6 +111,8 @@ def _judge(scenario: Scenario, *, keep_trace: bool) -> Verdict:
             found = list(OperatorRun(world).play())
         elif scenario.has_pipelines:
             found = list(play_pipelines(world))
+        elif scenario.flood:
+            found = list(play_flood(world))
         elif scenario.gap:
             found = list(play_waking(world))
         elif scenario.gray:

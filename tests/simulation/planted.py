@@ -23,7 +23,7 @@ from respkv.simulation.features import Feature
 from respkv.simulation.linearizable.sharded_scenario import mixed_with_shards
 from respkv.simulation.mixed.mixed_scenario import RING_CHANGES, draw_mixed, draw_without_stock
 from respkv.simulation.paging.paging_scenario import mostly_collections
-from respkv.simulation.scenario import Scenario
+from respkv.simulation.scenario import Flood, Scenario
 from respkv.simulation.seeds import RARE
 from respkv.simulation.verdict import Verdict, play
 from tests.backup import test_backups_with_faults as test_moments
@@ -49,6 +49,7 @@ from tests.node import test_caches_with_faults as test_caches
 from tests.node import test_endings as endings
 from tests.node import test_expiry_in_outages as outages
 from tests.node import test_gaps, test_joining, test_rings, test_shortcuts, test_sweeps, test_unloaded_keys
+from tests.node import test_overload as flooded
 from tests.node import test_pipeline_order as pipelined
 from tests.node import test_startup_scan as startup_scan
 from tests.regions import test_far_comparisons, test_far_reaping, test_old_hints, test_regions, test_relay
@@ -89,6 +90,7 @@ from tests.simulation.bugs import (
     handovers,
     moments,
     order,
+    overload,
     quorums,
     relays,
     repair,
@@ -130,6 +132,7 @@ FILES = (
     handovers,
     moments,
     order,
+    overload,
     quorums,
     relays,
     repair,
@@ -159,6 +162,14 @@ MIXED_BUGS = [name for name, bug in BUGS.items() if bug.features]
 def _with_monkeypatch(test: Callable[..., None], *arguments: object) -> None:
     with pytest.MonkeyPatch.context() as monkeypatch:
         test(*arguments, monkeypatch=monkeypatch)
+
+
+def _flood(flood: Flood) -> Callable[[], None]:
+    return partial(flooded.test_a_flood_only_slows_its_own_clients_down, flood)
+
+
+def _stall(fault: Callable[[], object]) -> Callable[[], None]:
+    return partial(flooded.test_stalled_commands_do_not_hold_up_clients_of_the_same_database, fault)
 
 
 SCENES: dict[str, Callable[[], None]] = {
@@ -643,6 +654,38 @@ SCENES: dict[str, Callable[[], None]] = {
     "joining node reports its copies": streamed.test_a_join_names_no_key,
     "any database may hold the streams": streamed.test_the_database_of_the_streams_stays_linearizable_and_unwatched,
     "sender stops after an exception": streamed.test_the_sender_starts_again_after_an_exception,
+    # Overload.
+    "lanes never engage": _flood(flooded.PIPELINES),
+    "lanes always engage": flooded.test_a_node_that_keeps_up_has_no_lanes,
+    "lanes never disengage": flooded.test_an_operator_sees_the_queue_while_it_lasts,
+    "databases share a lane": flooded.test_a_quiet_database_with_the_same_leader_does_not_queue,
+    "quorums share a lane": _stall(flooded.lost_majority),
+    "GET is in the lane of a leader": _stall(flooded.hung_leader_of_a_string),
+    "transactions share a lane": _stall(flooded.hung_leader_of_transactions),
+    "grant ends amid a transaction": flooded.test_a_transaction_queues_once,
+    "leaders share a lane": _stall(flooded.hung_peer),
+    "pipelines share a lane with single commands": flooded.test_a_single_command_does_not_queue_behind_pipelines,
+    "window never grows": partial(flooded.test_thousands_of_workers_that_connect_at_once_soon_wait_for_jobs, 0.004),
+    "answers age from their end": _flood(flooded.SPREAD),
+    "grant is the whole pipeline": _flood(flooded.PIPELINES),
+    "every wait is for a CPU": _stall(flooded.empty_queue),
+    "no wait is for a CPU": _flood(flooded.PIPELINES),
+    "distance is a wait for a CPU": partial(
+        flooded.test_thousands_of_workers_that_connect_at_once_soon_wait_for_jobs, 0.04
+    ),
+    "suspect delays all lanes": _stall(flooded.empty_queue_beside_a_suspect),
+    "leader hides its backlog": partial(
+        _with_monkeypatch, flooded.test_a_leader_with_short_turns_reports_the_commands_that_it_has_put_off
+    ),
+    "writes wait for each other": flooded.test_a_flood_of_writes_that_conflict_does_not_time_out,
+    "queue is no gap": partial(flooded.test_a_queued_write_is_dropped_only_if_its_client_has_given_up, 0.3, None),
+    "every hang-up leaves the queue": partial(
+        flooded.test_a_queued_write_is_dropped_only_if_its_client_has_given_up, 0.002, b"old"
+    ),
+    "queue never refuses": flooded.test_commands_that_have_queued_for_a_long_gap_are_refused_and_their_connection_stays,
+    "client without replies is refused": partial(flooded.test_a_client_that_reads_no_replies_is_never_refused, True),
+    "windows stay equal": _flood(flooded.SINGLE_COMMANDS),
+    "queued input is parsed at once": flooded.test_a_queued_pipeline_is_parsed_only_when_it_may_begin,
 }
 """Bugs that need a rare order of events, each with a test that plays this order step by step. Random seeds find the
 others."""

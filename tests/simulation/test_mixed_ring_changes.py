@@ -3,14 +3,14 @@
 import pytest
 
 from respkv.simulation.features import Feature
-from respkv.simulation.mixed.mixed_scenario import FIRST_STREAM_SEED, RING_CHANGES, draw_mixed
+from respkv.simulation.mixed.mixed_scenario import FIRST_FULL_SEED, RING_CHANGES, draw_mixed
 from respkv.simulation.verdict import play
 from respkv.simulation.world import World
 
 
 @pytest.mark.slow
 def test_a_join_a_leave_and_a_replacement_are_each_drawn_with_every_feature():
-    drawn = [draw_mixed(seed, forced=RING_CHANGES) for seed in range(FIRST_STREAM_SEED, FIRST_STREAM_SEED + 200)]
+    drawn = [draw_mixed(seed, forced=RING_CHANGES) for seed in range(FIRST_FULL_SEED, FIRST_FULL_SEED + 200)]
     assert all(len(scenario.factors) > 1 for scenario in drawn)
     for change in ((1, 0, False), (0, 1, False), (1, 0, True)):
         some = [each for each in drawn if (each.newcomers, each.leavers, each.replaced is not None) == change]

@@ -9,7 +9,17 @@ import pytest
 
 from tools.cluster.harness import ROOT
 
-ROUNDS = {"": 40, "--mixed": 50, "--mixed --paged": 10, "--regions": 30, "--gray": 20, "--waking": 20, "--pipelines": 5}
+ROUNDS = {
+    "": 40,
+    "--mixed": 50,
+    "--mixed --paged": 10,
+    "--mixed --with overload": 5,
+    "--regions": 30,
+    "--gray": 20,
+    "--waking": 20,
+    "--pipelines": 5,
+    "--overload": 8,
+}
 """The options of each kind, and how many of its seeds are played. `test_linearizable_seeds.py` has those seeds."""
 SEEDS_IN_A_TEST = 20
 """Starting the tool costs as much as a seed."""

@@ -48,10 +48,12 @@ RATIOS: Final = {
     Feature.GRAY: 0.25,
     Feature.SHARDS: 0.25,
     Feature.CHANGE_STREAMS: 0.25,
+    Feature.OVERLOAD: 0.25,
 }
 """How often each feature is drawn. A long absence makes a seed twice as expensive, and so does a change of members."""
-FIRST_STREAM_SEED: Final = 350
-"""Lower seeds have change streams only if these are forced. Tests name those seeds for what they play without."""
+LATER_FEATURES: Final = frozenset((Feature.CHANGE_STREAMS, Feature.OVERLOAD))
+FIRST_FULL_SEED: Final = 350
+"""Lower seeds have these features only if they are forced. Tests name those seeds for what they play without."""
 NODES: Final = (1, 2, 2, *[3] * 14, 4, 4, 5)
 REGION_SIZES: Final = (*[(1, 1)] * 4, *[(1, 2)] * 6, *[(1, 1, 1)] * 9, (1, 3), (1, 3), (2, 2), (1, 1, 2), (3, 3))
 """Most clusters are small, because each further node makes a seed half as expensive again. Many have three regions,
@@ -80,8 +82,8 @@ CLOSING_PERIOD: Final = 20
 
 def draw_features(seed: int, *, forced: Collection[Feature] = ()) -> frozenset[Feature]:
     drawn = {each for each in Feature if each in forced or random.Random(f"{each} {seed}").random() < RATIOS[each]}
-    if seed < FIRST_STREAM_SEED and Feature.CHANGE_STREAMS not in forced:
-        drawn.discard(Feature.CHANGE_STREAMS)
+    if seed < FIRST_FULL_SEED:
+        drawn -= LATER_FEATURES.difference(forced)
     # Database 0 is always either distributed or single-leader.
     return frozenset(drawn if Feature.DISTRIBUTED in drawn else drawn | {Feature.SINGLE_LEADER})
 
@@ -122,6 +124,7 @@ def draw_without_stock(seed: int, *, forced: Collection[Feature] = (), without: 
         section_cells=rng.choice((2, 4)) if Feature.LARGE_COLLECTIONS in features else 256,
         memtable_bytes=rng.choice((1 << 26, 1 << 14, 1 << 12)),
         fields=Feature.FIELD_EXPIRY in features,
+        narrow_lanes=Feature.OVERLOAD in features,
     )
     scenario = _with_databases(scenario, rng)
     if Feature.EDITS in features and random.Random(f"edit quorum {seed}").random() < 0.5:

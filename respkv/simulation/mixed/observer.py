@@ -32,6 +32,7 @@ class Observer(Programs):
                     Feature.MAXMEMORY: node.statistics.unloaded_records_total + node.store.elements.is_full,
                     Feature.EVICTION: node.statistics.evicted_keys,
                     Feature.LARGE_COLLECTIONS: node.store.elements.large_bytes,
+                    Feature.OVERLOAD: sum(each.count for each in node.statistics.queues.waits.values()),
                 }
                 for in_shards, figures in ((False, counts), (True, _figures_of_shards(node))):
                     for feature, figure in figures.items():

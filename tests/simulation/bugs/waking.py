@@ -28,7 +28,7 @@ def hang_up_is_ignored() -> list[Patch]:
 
 @bug("no gap is long")
 def no_gap_is_long() -> list[Patch]:
-    return [(gaps, "LONG_GAP_MIN_S", math.inf)]
+    return [(gaps, "long_gap_s", lambda settings: math.inf)]
 
 
 @bug("silence of peers is no gap")
