@@ -19,6 +19,8 @@ def test_a_baseline_that_would_be_ignored_is_refused(monkeypatch, capsys, option
     assert "--baseline needs one of --loads, " in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("option", ["--loads", "--regions", "--backups", "--documents", "--size", "--moves"])
+@pytest.mark.parametrize(
+    "option", ["--loads", "--overload", "--regions", "--backups", "--documents", "--size", "--moves"]
+)
 def test_a_baseline_is_accepted_where_it_is_compared(monkeypatch, option):
     assert parsed(monkeypatch, [option]).baseline == benchmark.TOP

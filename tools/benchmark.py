@@ -3,6 +3,7 @@
     python tools/benchmark.py                 one node (N=1) and three (N=3, R=W=2): SET and GET, -P 1 and -P 16
     python tools/benchmark.py --types         INCR, MSET, commands on lists, sets, hashes and sorted sets, and a script
     python tools/benchmark.py --loads         caches, queues, scans, YCSB, Celery: processor time, latency, memory
+    python tools/benchmark.py --overload      floods from thousands of clients: errors, goodput, quiet clients, recovery
     python tools/benchmark.py --sweep         the CPU time of every command, with 100 and with 10,000 elements
     python tools/benchmark.py --idle          what idling and a request cost with 1, 3, 9 and 32 nodes
     python tools/benchmark.py --more-nodes    the calls and frames of a request on 3, 16 and 64 simulated nodes
@@ -59,6 +60,7 @@ from tools.benchmarks import (  # noqa: E402
     shards,
 )
 from tools.benchmarks.loads import table as loads  # noqa: E402
+from tools.benchmarks.overload import table as overload  # noqa: E402
 from tools.benchmarks.regions import table as regions  # noqa: E402
 from tools.benchmarks.servers import VALKEY, valkey_servers  # noqa: E402
 from tools.benchmarks.size import table as size  # noqa: E402
@@ -200,7 +202,7 @@ def _arguments() -> argparse.Namespace:
         "--scale",
         type=float,
         default=1,
-        help="of --loads, --regions, --backups, --documents, --moves, --shards, --more-nodes",
+        help="of --loads, --overload, --regions, --backups, --documents, --moves, --shards, --more-nodes",
     )
     parser.add_argument("--nodes", type=int, action="append", help="cluster sizes to measure (default 1 and 3)")
     parser.add_argument("--json", type=Path, help="also write the figures to this file")
@@ -213,6 +215,7 @@ def _arguments() -> argparse.Namespace:
     for name, measurement in MEASUREMENTS.items():
         parser.add_argument(f"--{name}", action="append_const", dest="chosen", const=measurement)
     loads.add_options(parser)
+    overload.add_options(parser)
     regions.add_options(parser)
     size.add_options(parser)
     sweep.add_options(parser)
@@ -221,9 +224,10 @@ def _arguments() -> argparse.Namespace:
         parser.error("--rounds and --scale must be above 0")
     if arguments.more_nodes and arguments.nodes and (len(set(arguments.nodes)) < 2 or min(arguments.nodes) < 1):
         parser.error("--more-nodes compares at least two different --nodes, each above 0")
-    comparing = (arguments.loads, arguments.backups, arguments.documents, arguments.size, arguments.moves)
+    names = "loads", "overload", "backups", "documents", "size", "moves"
+    comparing = [getattr(arguments, name) for name in names]
     if arguments.baseline and not arguments.regions and all(rows is None for rows in comparing):
-        parser.error("--baseline needs one of --loads, --regions, --backups, --documents, --size and --moves")
+        parser.error(f"--baseline needs one of --{', --'.join(names)} and --regions")
     return arguments
 
 
@@ -233,6 +237,8 @@ def main() -> None:
     print(machine())
     if arguments.loads is not None:
         sys.exit(0 if loads.run(arguments) else 1)
+    if arguments.overload is not None:
+        sys.exit(0 if overload.run(arguments) else 1)
     if arguments.sweep is not None:
         sys.exit(0 if sweep.run(arguments) else 1)
     if arguments.regions:

@@ -2,7 +2,7 @@
 
 `servers` starts the peers, `replay` runs the client `load.c`, and `rows` prints tables whose figures have goals.
 `loads/` measures what the requests of real programs cost. `large` measures commands on a million elements.
-`sweep/` measures every command at two sizes.
+`sweep/` measures every command at two sizes, and `overload/` what happens above the capacity.
 `databases` measures a single-leader database, and `linearizable` a linearizable one.
 `shards` measures what shards cost beside a linearizable single-leader database.
 `repair`, `returns` and `changes` measure what repairs, returning nodes and changes of the ring cost clients.

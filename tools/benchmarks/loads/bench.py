@@ -82,6 +82,11 @@ class System:
                 return
 
 
+def baseline_entry(checkout: Path | None) -> list[str]:
+    """Return how its nodes start. Compiled code belongs to an environment, so they run in their own."""
+    return ["env", "-C", str(checkout), ".venv/bin/python", "-m", "respkv", "server"]
+
+
 class Cost(NamedTuple):
     """What one operation takes, in microseconds."""
 
@@ -141,9 +146,7 @@ class Bench:
     @contextlib.contextmanager
     def baseline_beside(self, ours: System) -> Iterator[System]:
         """Run a fresh cluster of the baseline. Both must be compiled, or neither."""
-        # Compiled code belongs to an environment, so the baseline runs in its own.
-        entry = ["env", "-C", str(self.baseline), ".venv/bin/python", "-m", "respkv", "server"]
-        with self.respkv(entry=entry) as earlier:
+        with self.respkv(entry=baseline_entry(self.baseline)) as earlier:
             own_code, baseline_code = (each.nodes[0].info("respkv")["respkv_code"] for each in (ours, earlier))
             if own_code != baseline_code:
                 raise RuntimeError(f"this release runs {own_code} code, and the baseline {baseline_code} code")

@@ -1,0 +1,43 @@
+"""The rows of `tools/benchmark.py --overload` work at a tiny scale."""
+
+from __future__ import annotations
+
+from xml.etree import ElementTree
+
+import pytest
+
+from tools.benchmarks.overload import table
+from tools.cluster.harness import ROOT
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.release, pytest.mark.stock("valkey-9")]
+
+ROWS = {"lines": "lines", "floods": "floods-set", "goodput": "goodput-hset", "recovery": "recovery-jobs"}
+
+
+def figures_of(group, name, folder, **options):
+    rows, heads = table.GROUPS[group]
+    tiny = {"rounds": 1, "scale": 0.02, "sizes": [3], "baseline": None, "plot": None} | options
+    figures = list(rows[name](table.Options(**tiny), folder))
+    assert {1 + len(figure.measured) for figure in figures if not isinstance(figure.measured, str)} <= {len(heads)}
+    return figures
+
+
+@pytest.fixture(autouse=True)
+def one_kind_of_database(monkeypatch):
+    monkeypatch.setattr(table, "KINDS", {2: table.KINDS[2]})
+
+
+@pytest.mark.parametrize(("group", "name"), ROWS.items())
+def test_row_judges_respkv(group, name, tmp_path):
+    assert any(figure.goal for figure in figures_of(group, name, tmp_path))
+
+
+def test_the_curve_is_drawn_for_each_system(tmp_path):
+    figures_of("curve", "curve", tmp_path, plot=tmp_path / "plot.svg")
+    lines = ElementTree.parse(tmp_path / "plot.svg").findall("{*}polyline")
+    assert [len(line.get("points").split()) for line in lines] == [len(table.OFFERED)] * 4
+
+
+@pytest.mark.skipif(not (ROOT / ".venv").exists(), reason="a baseline runs in the .venv of its checkout")
+def test_usual_loads_are_compared_with_a_baseline(tmp_path):
+    assert len(figures_of("usual", "usual", tmp_path, baseline=ROOT)) == 2 * len(table.LOADS)
