@@ -79,9 +79,10 @@ def hang_up(client):
 PIPELINES = Flood(database=1, connections=150, depth=12, work_s=3.5)
 SINGLE_COMMANDS = Flood(database=1, connections=1500, depth=1, work_s=1.4)
 SPREAD = Flood(database=0, connections=45, depth=40, work_s=0.7, is_spread=True)
+FEW_CLIENTS = Flood(database=0, connections=6, depth=300, work_s=1.0, is_spread=True)
 
 
-@pytest.mark.parametrize("flood", [PIPELINES, SINGLE_COMMANDS, SPREAD], ids=str)
+@pytest.mark.parametrize("flood", [PIPELINES, SINGLE_COMMANDS, SPREAD, FEW_CLIENTS], ids=str)
 def test_a_flood_only_slows_its_own_clients_down(flood):
     assert play(replace(flood_scenario(flood), load_s=3.0)).violations == []
 

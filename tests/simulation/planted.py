@@ -668,6 +668,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "window never grows": partial(flooded.test_thousands_of_workers_that_connect_at_once_soon_wait_for_jobs, 0.004),
     "answers age from their end": _flood(flooded.SPREAD),
     "grant is the whole pipeline": _flood(flooded.PIPELINES),
+    "grant without a queue has no limit": _flood(flooded.FEW_CLIENTS),
     "every wait is for a CPU": _stall(flooded.empty_queue),
     "no wait is for a CPU": _flood(flooded.PIPELINES),
     "distance is a wait for a CPU": partial(

@@ -38,6 +38,10 @@ NODE_WINDOW_MIN = 64
 """So many commands may be under way without lanes, however slow they are."""
 LANE_WINDOW_MIN = 4
 """This keeps a quiet lane open while the flood in another one makes all commands slow."""
+FIRST_GRANT: Final = 16
+"""A lane that was idle takes the short pipeline of a quiet client at once."""
+GRANT_WINDOWS_MAX = 2
+"""Without a queue, a grant may be larger than the window. One long pipeline of slow commands must still be split."""
 UNCHECKED_MAX: Final = 256
 """The node's window is checked after so many commands at the latest."""
 ENGAGED_S: Final = 1.0
@@ -137,11 +141,12 @@ class Lanes:
         lane = self._lanes.get(name)
         if lane is None:
             lane = self._lanes[name] = Lane(self._turn.now)
+            return self._give(name, lane, session, FIRST_GRANT)
         if lane.queue or self._room_of(lane) <= 0:
             lane.queue[session] = self._turn.now
             session.queued_in = name
             return 0
-        return self._give(name, lane, session, session.in_flight_max)
+        return self._give(name, lane, session, GRANT_WINDOWS_MAX * (LANE_WINDOW_MIN + int(lane.answered)))
 
     def _lane_of(self, session: ScheduledClient) -> LaneName:
         command, words = session.look_up(session.backlog[0])
@@ -168,6 +173,7 @@ class Lanes:
         return lane.room
 
     def _give(self, name: LaneName, lane: Lane, session: ScheduledClient, size: int) -> int:
+        size = min(size, session.in_flight_max)
         session.parse_ahead(size + 1)
         size = min(size, len(session.backlog))
         lane.grants[session] = session.grant = Grant(name, self._turn.now)
@@ -218,7 +224,7 @@ class Lanes:
         while lane.queue and lane.room > 0:
             session = next(iter(lane.queue))
             if self._dequeue(name, lane, session):
-                self._give(name, lane, session, min(size, session.in_flight_max))
+                self._give(name, lane, session, size)
                 self._schedule.resumable[session] = None
 
     def _dequeue(self, name: LaneName, lane: Lane, session: ScheduledClient) -> bool:

@@ -96,6 +96,11 @@ def grant_is_the_whole_pipeline() -> list[Patch]:
     return [(Lanes, "_give", lambda self, name, lane, client, size: grant(self, name, lane, client, 256))]
 
 
+@bug("grant without a queue has no limit")
+def grant_without_a_queue_has_no_limit() -> list[Patch]:
+    return [(lanes, "GRANT_WINDOWS_MAX", 256)]
+
+
 @bug("windows stay equal")
 def windows_stay_equal() -> list[Patch]:
     return [(Window, "widen", lambda self, waited_s: None)]
