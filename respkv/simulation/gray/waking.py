@@ -23,6 +23,7 @@ from respkv.simulation.clients import Reader
 from respkv.simulation.endings import Endings
 from respkv.simulation.gray.waking_scenario import HARMLESS, LINEARIZABLE, OUTAGES, PAUSES
 from respkv.simulation.history import Outcome, Request
+from respkv.simulation.network import RESEND_S
 from respkv.simulation.process import Process
 from respkv.simulation.programs import Packet, Program, Programs, send
 from respkv.simulation.world import World
@@ -96,7 +97,8 @@ class Waking(Programs):
         self._ends_at = self._begins_at + seconds
         can_close_all = self._gap not in HARMLESS and scenario.nodes >= 3
         self._must_close_all = can_close_all and seconds >= LONG_S
-        self._may_close_all = can_close_all and seconds >= LONG_S - ROUND_S
+        # After an outage, the peers stay silent until TCP retransmits.
+        self._may_close_all = can_close_all and seconds + RESEND_S[1] * (self._gap in OUTAGES) >= LONG_S - ROUND_S
         self._is_stalled = self._gap in {*PAUSES, "long-turn"}
         self._numbers = itertools.count()
         self._idle = [Reader(world, process) for process in world.processes]
