@@ -12,6 +12,7 @@ import pytest
 
 from respkv.cli.status_warnings import overload_warnings
 from respkv.commands.cluster.reports import Status
+from respkv.keyspace.database_limits import DatabaseLimits
 from respkv.leader import executor
 from respkv.node.clients.cpu_delays import BACKLOG
 from respkv.simulation.clients import Reader
@@ -119,10 +120,60 @@ def test_a_transaction_queues_once():
     assert lab.info("clients_queued") > 150
 
 
+def test_cheap_commands_do_not_admit_a_burst_of_slow_ones():
+    lab = Flooded()
+    lab.crowd = [lab.connect() for _ in range(400)]
+    scene, readers = lab.scene, [lab.scene.send(lab.near, "GET k") for _ in range(3)]
+    for process in scene.world.processes:
+        process.set_overload(replace(SLOW, client_s=0.00001))
+    for reader in readers:
+        reader.on_replies = lambda _, reader=reader: reader.waiting or send(reader, *["GET k"] * 16)
+    scene.run(1.3)
+    for reader in readers:
+        reader.on_replies = lambda _: None
+    for number, client in enumerate(lab.crowd):
+        send(client, f"INCR n{number}")
+    lab.end(*lab.crowd)
+    assert {str(client.replies[-1]) for client in lab.crowd} == {"1"}
+
+
+def test_a_pool_in_another_database_is_not_held_to_the_smallest_window():
+    lab = Flooded()
+    pool = [lab.scene.send(lab.near, "RESPKV QUORUM R all") for _ in range(200)]
+    lab.flood(200, depth=6)
+    lab.scene.run(1.0)
+    began = lab.scene.world.schedule.now
+    for client in pool:
+        send(client, "GET k")
+    lab.end(*pool)
+    assert lab.scene.world.schedule.now - began < 0.22
+
+
+def test_writes_to_a_stream_with_many_blocked_consumers_do_not_time_out():
+    """Each entry is offered to one consumer, and all other commands on the stream wait until that has taken it."""
+    scene = Scene(nodes=3, look_s=0.01, delay_s=(0.001, 0.002))
+    door = scene.world.primaries(b"events")[1].index
+    scene.ask(door, "XGROUP CREATE events g $ MKSTREAM")
+
+    def consume(client, name, *_):
+        send(client, f"XREADGROUP GROUP g {name} COUNT 1 NOACK BLOCK 0 STREAMS events >")
+
+    consumers = [Reader(scene.world, scene.process(door)) for _ in range(600)]
+    for name, client in enumerate(consumers):
+        client.on_replies = partial(consume, client, name)
+        consume(client, name)
+    scene.run(1.0)
+    producers = [scene.send(door, *["XADD events * f v"] * 2) for _ in range(600)]
+    scene.wait_until(lambda: not any(client.waiting for client in producers))
+    replies = [reply for client in producers + consumers for reply in client.replies]
+    assert {str(reply) for reply in replies if isinstance(reply, Exception)} <= {BUSY}
+
+
 def test_a_node_that_keeps_up_has_no_lanes():
     scene = Scene(nodes=3, delay_s=(0.0001, 0.0005))
     clients = [scene.send(0, "PING") for _ in range(50)]
-    for count in (1, 1, 2, 4, 8, 16, 16, 16):
+    scene.run(0.01)
+    for count in (1, 1, 1, 2, 4, 8, 16, 16, 16):
         for number, client in enumerate(clients):
             send(client, *[f"SET k{number} v"] * count)
         scene.wait_until(lambda: not any(client.waiting for client in clients), step_s=0.001)
@@ -308,6 +359,57 @@ def test_a_queued_write_is_dropped_only_if_its_client_has_given_up(waited_s, val
     hang_up(client)
     assert lab.read("GET k") == [value]
     assert lab.info("clients_closed_as_stale") == (value is None)
+
+
+@pytest.mark.parametrize("other", ["GET other", "QUIT", "INCR other"])
+def test_a_shared_connection_that_gives_up_does_not_undo_its_newer_write(other):
+    """After reads it is taken to have given up. After writes it may be a script, so its commands run at once."""
+    lab = Flooded()
+    client, second = lab.connect(), lab.connect(lab.far)
+    lab.flood(200)
+    send(client, "GETSET k old", "INCR n")
+    for _ in range(1 if other == "QUIT" else 6):
+        lab.scene.run(0.3 if other == "QUIT" else 0.05)
+        send(client, other)
+    lab.scene.run(0.002)
+    hang_up(client)
+    lab.scene.run(0.1 if other.startswith("INCR") else 0.0)
+    second.ask([b"GETSET", b"k", b"new"])
+    assert lab.read("GET k", "GET n") == [b"new", b"1" if other.startswith("INCR") else None]
+
+
+def test_writers_that_wait_for_eviction_queue_like_others():
+    lab = Flooded(**{"db1-maxmemory-policy": "allkeys-lru", "db1-maxmemory": "1mb"})
+    scene, clients = lab.scene, [lab.connect() for _ in range(12)]
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        monkeypatch.setattr(DatabaseLimits, "has_shortage", lambda self: True)
+        monkeypatch.setattr(DatabaseLimits, "_shortage", lambda self, key: (0, 1))
+        send(clients[0], "RPUSH k refused")
+        scene.run(2.0)
+        for number, client in enumerate(clients[1:-1], 1):
+            send(client, f"RPUSH k {number}")
+            scene.run(0.05)
+        hang_up(clients[1])
+        scene.run(0.2)
+        assert clients[-1].ask([b"LLEN", b"k"]) == [0]
+        assert lab.info("clients_queued") == 9
+    lab.end(*clients)
+    assert str(clients[0].replies[-1]) == BUSY
+    assert lab.read("LRANGE k 0 -1") == [[b"%d" % number for number in range(2, 11)]]
+
+
+SKIPPING = ["INCR b", *["CLIENT REPLY SKIP", "INCR a"] * 3]
+
+
+@pytest.mark.parametrize("lines", [SKIPPING, ["INCR b", "CLIENT REPLY OFF", *["INCR a"] * 3]])
+def test_a_command_without_a_reply_is_not_refused(lines):
+    lab = Flooded()
+    client = lab.connect()
+    lab.flood(1100)
+    client.take_message = lambda _: True
+    client.process.client_data(client.incarnation, client.client_id, b"".join(map(packed, lines)))
+    lab.scene.run(3.0)
+    assert lab.read("GET a", "GET b") == [b"3", None]
 
 
 def test_commands_that_have_queued_for_a_long_gap_are_refused_and_their_connection_stays():

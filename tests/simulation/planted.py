@@ -683,8 +683,19 @@ SCENES: dict[str, Callable[[], None]] = {
     "every hang-up leaves the queue": partial(
         flooded.test_a_queued_write_is_dropped_only_if_its_client_has_given_up, 0.002, b"old"
     ),
+    "commands share a window": flooded.test_cheap_commands_do_not_admit_a_burst_of_slow_ones,
+    "eviction holds readers too": flooded.test_writers_that_wait_for_eviction_queue_like_others,
+    "short queue has a narrow window": flooded.test_a_pool_in_another_database_is_not_held_to_the_smallest_window,
+    "leader hides its held commands": flooded.test_writes_to_a_stream_with_many_blocked_consumers_do_not_time_out,
+    "reads hide that a client gives up": partial(
+        flooded.test_a_shared_connection_that_gives_up_does_not_undo_its_newer_write, "GET other"
+    ),
+    "client stays queued after its hang-up": partial(
+        flooded.test_a_shared_connection_that_gives_up_does_not_undo_its_newer_write, "INCR other"
+    ),
     "queue never refuses": flooded.test_commands_that_have_queued_for_a_long_gap_are_refused_and_their_connection_stays,
-    "client without replies is refused": partial(flooded.test_a_client_that_reads_no_replies_is_never_refused, True),
+    "client without replies is refused": partial(flooded.test_a_client_that_reads_no_replies_is_never_refused, False),
+    "skipped reply is a refusal": partial(flooded.test_a_command_without_a_reply_is_not_refused, flooded.SKIPPING),
     "windows stay equal": _flood(flooded.SINGLE_COMMANDS),
     "queued input is parsed at once": flooded.test_a_queued_pipeline_is_parsed_only_when_it_may_begin,
 }

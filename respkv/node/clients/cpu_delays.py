@@ -16,13 +16,14 @@ from collections.abc import Mapping
 from typing import Final
 
 from respkv.coordinator.operations import Operations
+from respkv.engine.forwarding import PASSED_ON_TIMEOUTS
 from respkv.ids import NodeId
-from respkv.leader.runner import CommandRunner
+from respkv.leader.executor import Executor
 from respkv.transport.rpc_methods import NOTHING, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import RpcRequest, Steps
 
 BACKLOG: Final = RpcMethod("backlog", argument=NOTHING, answer=packed(int))
-"""The answer is `CommandRunner.backlog_s` in milliseconds. Releases before 0.11.0 answer with an error."""
+"""The answer is `CpuDelays._backlog_s` in milliseconds. Releases before 0.11.0 answer with an error."""
 STEPS_MAX: Final = 4
 """A command waits for a CPU about as long as so many probes do: it is forwarded, checked, written and answered."""
 INTERVAL_MIN_S: Final = 0.01
@@ -33,14 +34,14 @@ class CpuDelays:
     """The probes of one node."""
 
     def __init__(
-        self, operations: Operations, runner: CommandRunner, *, links: set[NodeId], distances_s: Mapping[NodeId, float]
+        self, operations: Operations, executor: Executor, *, links: set[NodeId], distances_s: Mapping[NodeId, float]
     ) -> None:
         """`distances_s` are the shortest round trips, which are no wait for a CPU."""
         self._distances_s = distances_s
         self._operations = operations
         self._coordinator = operations.coordinator
         self._turn = operations.coordinator.turn
-        self._runner = runner
+        self._executor = executor
         self._links = links
         self._asked: set[NodeId] = set()
         self._samples: dict[NodeId, deque[float]] = {}
@@ -59,7 +60,7 @@ class CpuDelays:
         """Ask the peers that have answered the last probe."""
         table, me = self._coordinator.table, self._coordinator.me
         self.interval_s = max(INTERVAL_MIN_S, len(self._links) / PROBES_PER_S_MAX)
-        self._note(me, self._late_s + self._runner.backlog_s())
+        self._note(me, self._late_s + self._backlog_s())
         self._late_s = 0.0
         self._usual_s = self._wait_at(me)
         for peer in sorted(self._links):
@@ -78,6 +79,12 @@ class CpuDelays:
     def forget(self) -> None:
         self._samples.clear()
         self._answered_at.clear()
+
+    def _backlog_s(self) -> float:
+        """Return for how long commands have queued at this node as their leader."""
+        left_s = self._executor.waits.crowded_due() - self._turn.now
+        held_s = PASSED_ON_TIMEOUTS * self._coordinator.request_timeout_s - left_s
+        return max(self._executor.runner.backlog_s(), held_s)
 
     def _note(self, node: NodeId, delay_s: float) -> None:
         self._samples.setdefault(node, deque(maxlen=STEPS_MAX)).append(max(delay_s, 0.0))
@@ -102,4 +109,4 @@ class CpuDelays:
         return [BACKLOG.served_by(self._serve)]
 
     def _serve(self, request: RpcRequest, _: None) -> None:
-        request.answer(BACKLOG.encode_answer(int(self._runner.backlog_s() * 1000)))
+        request.answer(BACKLOG.encode_answer(int(self._backlog_s() * 1000)))

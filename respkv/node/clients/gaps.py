@@ -52,6 +52,7 @@ class Gaps:
     def __init__(self, dispatcher: Dispatcher, admission: Admission) -> None:
         self._context = dispatcher.context
         self._turn = dispatcher.context.turn
+        self._lanes = dispatcher.lanes
         self._client_writes = dispatcher.client_writes
         self._admission = admission
         self._long_pause_s = self._long_silence_s = LONG_GAP_MIN_S
@@ -173,10 +174,14 @@ class Gaps:
         if session is None or session.state.has_hung_up:
             return
         session.state.hang_up()
-        if _awaits_reply(session) and _has_waited(hang_up, within_s=self._turn.now - session.last_active):
+        idle_s = self._turn.now - session.last_active
+        # A shared connection goes on with reads while a write waits. Later input may still be in the kernel.
+        asked_s = session.last_active - session.wrote_at if hang_up.active_ago_s > idle_s - WAITED_S / 4 else 0.0
+        if _awaits_reply(session) and _has_waited(hang_up, within_s=idle_s, before_s=asked_s):
             session.state.give_up()
             self.close_given_up([session])
         session.stop_waiting()
+        self._lanes.note_hang_up(session)
 
     def close_given_up(self, sessions: Iterable[Session]) -> None:
         """Close those of some clients that have given up, if this node is unfit (rule 5)."""
@@ -220,6 +225,6 @@ def _awaits_reply(session: Session) -> bool:
     return bool(session.pending or session.backlog) and session.reply_mode != "off"
 
 
-def _has_waited(hang_up: turns.ClientHungUp, *, within_s: float) -> bool:
-    """Return whether a client has waited before it hung up. Only the last `within_s` count."""
-    return min(hang_up.active_ago_s, within_s) - hang_up.closed_ago_s >= WAITED_S
+def _has_waited(hang_up: turns.ClientHungUp, *, within_s: float, before_s: float = 0.0) -> bool:
+    """Return whether a client has waited before it hung up. Only the last `within_s` count, plus `before_s`."""
+    return before_s + min(hang_up.active_ago_s, within_s) - hang_up.closed_ago_s >= WAITED_S

@@ -4,17 +4,20 @@ A node that begins more than the cluster can finish ends up working for requests
 in the backlog of their connection, where no timeout runs and dropping them is harmless. Connections queue in *lanes*,
 and each lane has a window (see `windows`).
 
-Rule 1: A node that keeps up only counts its commands. The lanes *engage* when these exceed one window for the node.
+Rule 1: A node that keeps up only counts its commands. The lanes *engage* when those of one name exceed a window.
 Rule 2: A connection joins the lane of its next command (`LaneName`). So a flood or a stall fills only its own lanes.
 Rule 3: The connections of a lane take turns, in grants so small that each gets replies about twice a second.
 A grant lasts until the end of a transaction that has arrived, because EXEC does the work of all its commands.
 Rule 4: Only a wait for a CPU counts. A grant that is much older than the delay of all CPUs (see `cpu_delays`) waits for
 something else, such as a disk, a far region or an element. It then counts as answered.
 Rule 5: A queue is a gap (see `gaps`). A client that has given up in it is closed, and its commands are dropped.
+One that was still sending writes may not have waited for replies, so its commands begin when it hangs up.
 Rule 6: A proxy can hide a hang-up. So commands get -BUSY once their connection has queued for as long as a long gap.
 That spares clients which read no replies: they would lose their commands silently.
 Rule 7: The longer the commands of a lane wait, the wider is its window. So nodes share a leader without a message. The
 leader's own clients get their answers sooner, and with equal windows they would crowd out those of the other nodes.
+But a short queue beside the flood of another database keeps the widest window, or cheap commands would hardly run.
+Rule 8: Writers that wait for eviction have lanes of their own. So they keep their order, and rules 5 and 6 cover them.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ from respkv.engine.spec import Where
 from respkv.metrics import QUEUE_REPORTED_S
 from respkv.node.clients.cpu_delays import CpuDelays
 from respkv.node.clients.schedule import ClientSchedule, ScheduledClient
-from respkv.node.clients.windows import Grant, LaneName, Window
+from respkv.node.clients.windows import Grant, LaneName, NodeWindow, Window
 
 MULTI = "MULTI"
 NODE_WINDOW_MIN = 64
@@ -44,6 +47,11 @@ GRANT_WINDOWS_MAX = 2
 """Without a queue, a grant may be larger than the window. One long pipeline of slow commands must still be split."""
 UNCHECKED_MAX: Final = 256
 """The node's window is checked after so many commands at the latest."""
+NAMES_MAX: Final = 1000
+"""The node's windows are forgotten if clients have sent more different names."""
+NAME_BYTES_MAX = 64
+SHORT_WAIT_S = 0.5
+"""A queue is short if its first connection has waited for less (rule 7)."""
 ENGAGED_S: Final = 1.0
 ROUND_S: Final = 1.2
 """A round of grants should take this long at `Window.rate`, which is about half the true rate."""
@@ -79,11 +87,7 @@ class Lanes:
         self._schedule = schedule
         self._delays = delays
         self.is_engaged = False
-        self.room = 0
-        """How many more commands may begin before `check`."""
-        self._window = Window(self._turn.now)
-        self._generation = 0
-        """Grows whenever the node's window forgets its commands. Blocked ones would otherwise keep it full."""
+        self._windows: dict[bytes, NodeWindow] = {}
         self._lanes: dict[LaneName, Lane] = {}
         self._engaged_until = 0.0
         self._look_at = math.inf
@@ -94,33 +98,66 @@ class Lanes:
 
     # --- All commands.
 
-    def check(self) -> None:
-        """Renew `room`, and engage the lanes if the node has fallen behind (rule 1)."""
-        window, now = self._window, self._turn.now
-        window.age(now)
+    def is_keeping_up(self, session: ScheduledClient, name: bytes) -> bool:
+        """Return whether commands may begin without a grant, given the name of the first. Call it before they do."""
+        window = session.counted_in
+        if window is None or not session.counted or window.is_retired:
+            window = session.counted_in = self._window_of(name)
+            session.counted = 0
+        if window.room <= 0:
+            self._check(session, window)
+        return not self.is_engaged
+
+    def _window_of(self, name: bytes) -> NodeWindow:
+        name = name if len(name) <= NAME_BYTES_MAX else b""
+        return self._windows.get(name) or self._open(name, answered=0.0)
+
+    def _open(self, name: bytes, *, answered: float) -> NodeWindow:
+        if len(self._windows) >= NAMES_MAX:
+            self._windows.clear()
+        window = self._windows[name] = NodeWindow(name, self._turn.now, answered=answered)
+        return window
+
+    def _check(self, session: ScheduledClient, window: NodeWindow) -> None:
+        """Renew the room of a window, and engage the lanes if it is full (rule 1)."""
+        window.age(self._turn.now)
         if window.running >= NODE_WINDOW_MIN + int(window.answered):
-            window.running = 0
-            self._generation += 1
-            self.is_engaged = True
-            self._engaged_until = now + ENGAGED_S
-            self._look_at = min(self._look_at, now)
-        self.room = min(NODE_WINDOW_MIN + int(window.answered) - window.running, UNCHECKED_MAX)
+            window.is_retired = True
+            window = session.counted_in = self._open(window.name, answered=window.answered)
+            session.counted = 0
+            self._engage()
+        window.room = min(NODE_WINDOW_MIN + int(window.answered) - window.running, UNCHECKED_MAX)
+
+    def _engage(self) -> None:
+        self.is_engaged = True
+        self._engaged_until = self._turn.now + ENGAGED_S
+        self._look_at = min(self._look_at, self._turn.now)
+
+    def hold_for_eviction(self, session: ScheduledClient, keys: list[bytes]) -> None:
+        """Let the next command of a session queue until eviction has made room for its keys (rule 8)."""
+        session.held_keys = keys
+        session.waits_since = min(session.waits_since, self._turn.now)
+        self._engage()
+        if session.grant is None:
+            self._schedule.later[session] = None
 
     def note_begun(self, session: ScheduledClient, count: int) -> None:
-        if session.counted_in != self._generation:
-            session.counted_in = self._generation
-            session.counted = 0
-        session.counted += count
-        self._window.running += count
-        self.room -= count
+        window = session.counted_in
+        if window is not None:
+            session.counted += count
+            window.running += count
+            window.room -= count
         if session.grant is not None:
             session.grant.left -= count
+        if count and session.held_keys is None:
+            session.waits_since = math.inf
 
     def note_answered(self, session: ScheduledClient, *, running: int) -> None:
         """Note how many commands of a session are still under way at the end of a turn."""
-        if session.counted > running and session.counted_in == self._generation:
-            self._window.running -= session.counted - running
-            self._window.answered += session.counted - running
+        window = session.counted_in
+        if session.counted > running and window is not None:
+            window.running -= session.counted - running
+            window.answered += session.counted - running
             session.counted = running
         ended = session.grant
         if ended is not None and not running and not _is_amid_transaction(session):
@@ -132,6 +169,8 @@ class Lanes:
     def allowance(self, session: ScheduledClient) -> int:
         """Return how many commands a session may begin. With 0, it is resumed when that changes."""
         if (grant := session.grant) is not None:
+            if session.held_keys is not None:
+                return 0
             if grant.left <= 0 and _is_amid_transaction(session):
                 self._extend(grant, 1 - grant.left)
             return max(grant.left, 0)
@@ -141,9 +180,11 @@ class Lanes:
         lane = self._lanes.get(name)
         if lane is None:
             lane = self._lanes[name] = Lane(self._turn.now)
-            return self._give(name, lane, session, FIRST_GRANT)
-        if lane.queue or self._room_of(lane) <= 0:
+            if session.held_keys is None:
+                return self._give(name, lane, session, FIRST_GRANT)
+        if lane.queue or self._room_of(lane) <= 0 or session.held_keys is not None:
             lane.queue[session] = self._turn.now
+            session.waits_since = min(session.waits_since, self._turn.now)
             session.queued_in = name
             return 0
         return self._give(name, lane, session, GRANT_WINDOWS_MAX * (LANE_WINDOW_MIN + int(lane.answered)))
@@ -163,7 +204,7 @@ class Lanes:
             elif is_transaction or command.where_of(words) is not Where.HERE or is_linearizable(key):
                 target = self._context.executor.leader_of(key)
         is_pipeline = len(session.backlog) + len(session.pending) > 1 or session.has_unparsed_input()
-        return session.database, target, is_pipeline, session.chosen_quorums is not None
+        return session.database, target, is_pipeline, session.chosen_quorums is not None, session.held_keys is not None
 
     def _room_of(self, lane: Lane) -> int:
         if lane.turn_number != self._turn.number:
@@ -195,7 +236,7 @@ class Lanes:
         lane.running -= ended.size - answered
         lane.end(answered, took_s=took_s)
         self._has_room = self._has_room or len(lane.queue) > 0
-        if session.backlog and ended.left <= 0:
+        if session.backlog and (ended.left <= 0 or session.held_keys is not None):
             # With an unused rest it waits for something else, such as the end of a pause, and that resumes it.
             self._schedule.later[session] = None
 
@@ -204,6 +245,12 @@ class Lanes:
         if session.queued_in is not None:
             del self._lanes[session.queued_in].queue[session]
             session.queued_in = None
+
+    def note_hang_up(self, session: ScheduledClient) -> None:
+        """Let a client that has queued and now hangs up wait no longer. Even if it was still sending, it may retry."""
+        name = session.queued_in
+        if name is not None and self._turn.now - session.waits_since >= WAITED_S:
+            self._admit(name, self._lanes[name], session, session.in_flight_max)
 
     def next_due(self) -> float:
         return self._turn.now if self._has_room else self._look_at
@@ -222,18 +269,24 @@ class Lanes:
         share = int(lane.rate() * ROUND_S) // len(lane.queue)
         size = max(min(share, LANE_WINDOW_MIN + int(lane.answered)), 1)
         while lane.queue and lane.room > 0:
-            session = next(iter(lane.queue))
-            if self._dequeue(name, lane, session):
-                self._give(name, lane, session, size)
-                self._schedule.resumable[session] = None
+            session, room = next(iter(lane.queue)), self._context.executor.keyspace.room
+            if session.held_keys is not None and room is not None and room.is_behind(session.held_keys):
+                return
+            self._admit(name, lane, session, size)
+
+    def _admit(self, name: LaneName, lane: Lane, session: ScheduledClient, size: int) -> None:
+        if self._dequeue(name, lane, session):
+            self._give(name, lane, session, size)
+            self._schedule.resumable[session] = None
 
     def _dequeue(self, name: LaneName, lane: Lane, session: ScheduledClient) -> bool:
         """Take a session out of its queue, and return whether its commands may still run (rule 5)."""
         waited_s = self._turn.now - lane.queue[session]
         self.leave(session)
+        session.held_keys = None
         self._statistics.note_wait(name[0], waited_s)
         lane.age_s += (self._turn.now - session.last_active - lane.age_s) * AGE_WEIGHT
-        if session.state.has_given_up and waited_s >= WAITED_S:
+        if session.state.has_given_up and self._turn.now - session.waits_since >= WAITED_S:
             session.state.mark_stale()
             self._context.statistics.stale_closes_total += 1
             self._context.close_client(session.id)
@@ -244,6 +297,7 @@ class Lanes:
         now, statistics = self._turn.now, self._statistics
         self._delays.probe()
         self._look_at = now + self._delays.interval_s
+        flooded = statistics.database
         statistics.clear_queues()
         for name, lane in list(self._lanes.items()):
             if lane.grants:
@@ -253,7 +307,8 @@ class Lanes:
             if lane.queue:
                 self._engaged_until = now + ENGAGED_S
                 since = next(iter(lane.queue.values()))
-                lane.widen(max(lane.age_s, now - since))
+                is_beside = name[0] != flooded and now - since < SHORT_WAIT_S
+                lane.widen(math.inf if is_beside else max(lane.age_s, now - since))
                 statistics.note_queue(name[0], name[1], clients_count=len(lane.queue), delay_s=now - since)
             elif not lane.grants and lane.answered < 1:
                 del self._lanes[name]
@@ -286,6 +341,7 @@ class Lanes:
         for session in late:
             if self._dequeue(name, lane, session):
                 self._statistics.refusals_total += 1
+                session.waits_since = math.inf
                 session.refuse_backlog()
 
     def _disengage(self) -> None:

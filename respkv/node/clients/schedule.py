@@ -26,7 +26,7 @@ from respkv.engine.spec import Command
 from respkv.keyspace.limits import Limits
 from respkv.node.clients.order import PipelineOrder
 from respkv.node.clients.script_pipelines import PipelinedJob
-from respkv.node.clients.windows import Grant, LaneName
+from respkv.node.clients.windows import Grant, LaneName, NodeWindow
 
 LONG_BYTES_MAX: Final = 8 << 20
 """Clients ask for no more long values while `RequestStats.long_bytes` is greater. Replicas send them all at once, and
@@ -49,12 +49,14 @@ class ScheduledClient(Client):
         "counted",
         "counted_in",
         "grant",
+        "held_keys",
         "in_flight_max",
         "is_pipelining",
         "order",
         "queued_in",
         "scripts",
         "sent_texts",
+        "waits_since",
     )
 
     def __init__(self, client_id: int, *, address: str, local_address: str, now: float) -> None:
@@ -63,10 +65,14 @@ class ScheduledClient(Client):
         self.in_flight_max = 0
         """How many commands may be pending. It grows during a long pipeline, unless the replies are long."""
         self.counted = 0
-        self.counted_in = 0
+        self.counted_in: NodeWindow | None = None
         self.grant: Grant | None = None
         self.queued_in: LaneName | None = None
-        """These four belong to `lanes`: the commands in the node's window, its generation then, and the lane."""
+        """These four belong to `lanes`: the commands in a window of the node, that window, and the lane."""
+        self.waits_since = math.inf
+        """When its next command first had to queue, or to wait for eviction."""
+        self.held_keys: list[bytes] | None = None
+        """The keys of that command, if it waits for eviction."""
         self.begin_by: float | None = None
         """When the backlog begins at the latest, if it waits because the node is starting. Otherwise None."""
         self.is_pipelining = False

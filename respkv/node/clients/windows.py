@@ -46,6 +46,21 @@ class Window:
         self.answered += count * math.exp(-took_s / self.memory_s)
 
 
+class NodeWindow(Window):
+    """Counts the commands of one name, to notice that the node falls behind. Cheap ones must not admit slow ones."""
+
+    __slots__ = ("is_retired", "name", "room")
+
+    def __init__(self, name: bytes, now: float, *, answered: float) -> None:
+        super().__init__(now)
+        self.name = name
+        self.answered = answered
+        self.room = 0
+        """How many more commands may begin before the next check."""
+        self.is_retired = False
+        """A window that has overflowed is replaced. Blocked commands would otherwise keep it full."""
+
+
 class Grant:
     """The commands that one connection may begin before it has to queue again."""
 
@@ -59,7 +74,7 @@ class Grant:
         self.began_at = now
 
 
-LaneName = tuple[int, str, bool, bool]
-"""The database, the *target*, whether the command is in a pipeline, and whether its client has chosen quorums.
+LaneName = tuple[int, str, bool, bool, bool]
+"""The database, the *target*, and whether the command is in a pipeline, has its own quorums, and waits for eviction.
 
 The target is the leader of the first key, or the name of a command without keys. It is empty if no leader is needed."""

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Callable
 from typing import Final
 
 from respkv import formats
@@ -95,10 +94,8 @@ class Caches:
         executor: Executor,
         *,
         statistics: NodeStatistics,
-        on_tick: Callable[[], None],
         rng: random.Random,
     ) -> None:
-        """`on_tick` lets the commands that wait for eviction try again."""
         self._local = local
         self._turn = local.turn
         settings = local.cluster.settings
@@ -113,7 +110,6 @@ class Caches:
             statistics=statistics,
             rng=rng,
         )
-        self._on_tick = on_tick
         self._table: RouteTable | None = None
         """The routes from which the quotas were made. None if the settings have changed since."""
         self._warned_about: set[int] = set()
@@ -181,7 +177,6 @@ class Caches:
             del self._heard_at[leader]
             self._room.set_shortage(leader, full=0, behind=0)
         self._show_room()
-        self._on_tick()
         self._is_needed = self._room.is_active or len(self._asked) > 0
 
     def _follow_routes(self) -> None:

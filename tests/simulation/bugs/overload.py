@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 
 from respkv.coordinator.batches import WriteBatch
+from respkv.leader.blocked import BlockedCommands
 from respkv.leader.runner import CommandRunner
 from respkv.node.clients import lanes, session
 from respkv.node.clients.cpu_delays import CpuDelays
@@ -28,6 +29,11 @@ def lanes_always_engage() -> list[Patch]:
 @bug("lanes never disengage")
 def lanes_never_disengage() -> list[Patch]:
     return [(lanes, "ENGAGED_S", math.inf)]
+
+
+@bug("commands share a window")
+def commands_share_a_window() -> list[Patch]:
+    return [(lanes, "NAME_BYTES_MAX", 0)]
 
 
 def _without(part: int) -> list[Patch]:
@@ -63,6 +69,11 @@ def quorums_share_a_lane() -> list[Patch]:
 @bug("GET is in the lane of a leader")
 def get_is_in_the_lane_of_a_leader() -> list[Patch]:
     return [(lanes, "is_linearizable", lambda key: True)]
+
+
+@bug("eviction holds readers too")
+def eviction_holds_readers_too() -> list[Patch]:
+    return _without(4)
 
 
 @bug("transactions share a lane")
@@ -106,6 +117,11 @@ def windows_stay_equal() -> list[Patch]:
     return [(Window, "widen", lambda self, waited_s: None)]
 
 
+@bug("short queue has a narrow window")
+def short_queue_has_a_narrow_window() -> list[Patch]:
+    return [(lanes, "SHORT_WAIT_S", 0.0)]
+
+
 @bug("queued input is parsed at once")
 def queued_input_is_parsed_at_once() -> list[Patch]:
     return [(session, "PARSED_AT_ONCE_BYTES", math.inf)]
@@ -140,6 +156,11 @@ def leader_hides_its_backlog() -> list[Patch]:
     return [(CommandRunner, "backlog_s", lambda self: 0.0)]
 
 
+@bug("leader hides its held commands")
+def leader_hides_its_held_commands() -> list[Patch]:
+    return [(BlockedCommands, "crowded_due", lambda self: math.inf)]
+
+
 @bug("writes wait for each other")
 def writes_wait_for_each_other() -> list[Patch]:
     return [(WriteBatch, "follow", lambda self, earlier: earlier is self or self.wait_for(earlier))]
@@ -164,6 +185,16 @@ def every_hang_up_leaves_the_queue() -> list[Patch]:
     return [(Lanes, "_dequeue", dequeue_as_given_up)]
 
 
+@bug("reads hide that a client gives up")
+def reads_hide_that_a_client_gives_up() -> list[Patch]:
+    return [(session.Session, "_only_asks", lambda self, words: False)]
+
+
+@bug("client stays queued after its hang-up")
+def client_stays_queued_after_its_hang_up() -> list[Patch]:
+    return [(Lanes, "note_hang_up", lambda self, client: None)]
+
+
 @bug("queue never refuses")
 def queue_never_refuses() -> list[Patch]:
     return [(lanes, "long_gap_s", lambda settings: math.inf)]
@@ -172,3 +203,17 @@ def queue_never_refuses() -> list[Patch]:
 @bug("client without replies is refused")
 def client_without_replies_is_refused() -> list[Patch]:
     return [(lanes, "_reads_replies", lambda client: True)]
+
+
+@bug("skipped reply is a refusal")
+def skipped_reply_is_a_refusal() -> list[Patch]:
+    check = session.Session._check_limits
+
+    def check_as_if_replying(self, command, words):
+        mode, self.reply_mode = self.reply_mode, "on"
+        try:
+            return check(self, command, words)
+        finally:
+            self.reply_mode = mode
+
+    return [(session.Session, "_check_limits", check_as_if_replying)]
