@@ -20,7 +20,7 @@ from tools import seeds, simulate
 def play_seed(seed, options):
     if seed == 103:
         os.kill(os.getpid(), 9)
-    return types.SimpleNamespace(violations=["a write was lost"] * (seed == 110)), 1.0
+    return types.SimpleNamespace(violations=["a write was lost"] * (seed == 111)), 1.0
 
 simulate.play_seed = play_seed
 seeds.is_measurement_running = lambda: os.path.exists(sys.argv[2] + "/measuring")
@@ -46,14 +46,14 @@ def test_a_resumed_run_plays_each_seed_once_and_reports_all_failures(tmp_path):
     assert run(tmp_path, "5", "--first", "100").returncode == 1
     with next(tmp_path.glob("*.jsonl")).open("a") as journal:
         journal.write('{"place":5,"se')
-    done = run(tmp_path, "28")
-    assert (done.returncode, seeds_in(tmp_path)) == (1, list(range(100, 128)))
+    done = run(tmp_path, "30")
+    assert (done.returncode, seeds_in(tmp_path)) == (1, list(range(100, 130)))
     table, failures = done.stdout.split("\n\n")
-    assert [line.split()[-3] for line in table.splitlines()[1:]] == ["2"] * 14 + ["28"]
+    assert [line.split()[-3] for line in table.splitlines()[1:]] == ["2"] * 15 + ["30"]
     assert failures.splitlines()[1:] == [
         ".venv/bin/python tools/simulate.py --gray --seed 103 -v",
         "    its process has ended: Killed",
-        ".venv/bin/python tools/simulate.py --mixed --with 'change streams' --seed 110 -v",
+        ".venv/bin/python tools/simulate.py --mixed --with 'change streams' --seed 111 -v",
         "    a write was lost",
     ]
     assert "its first seed is 100" in run(tmp_path, "28", "--first", "7").stderr

@@ -162,10 +162,6 @@ class BlockedCommands:
         """By token, the node that runs each claimed long script, if it is known."""
         self._offered: set[bytes] = set()
         """The tokens of the reservations that are offers."""
-        self._resumed_at, self._resumed_due = -math.inf, math.inf
-        """When held commands were resumed last, and their first deadline. Most may be held again in a moment."""
-        self._taken_at = -math.inf
-        """When the last offer has ended."""
         self._unresponsive: frozenset[NodeId] = frozenset()
         self._heard_at: dict[NodeId, float] = {}
         """When each node last sent a wait, or answered a check."""
@@ -570,7 +566,7 @@ class BlockedCommands:
             self._script_nodes.pop(token, None)
             if token in self._offered:
                 self._offered.remove(token)
-                self._taken_at = self._turn.now
+                self._offers.note_ended()
         self._is_released = self._is_released or bool(freed)
         return freed
 
@@ -623,10 +619,7 @@ class BlockedCommands:
 
     def crowded_due(self) -> float:
         """Return the first deadline of the commands that are held behind one offer after the other, or infinity."""
-        since = self._turn.now - LOOK_S
-        if self._taken_at < since:
-            return math.inf
-        return self._held_due if self._resumed_at < since else min(self._held_due, self._resumed_due)
+        return self._offers.crowded_due(held_due=self._held_due)
 
     def _has_delay_ended(self) -> bool:
         return any(not queue.has_pending_batch() for queue in self.delayed)
@@ -635,7 +628,8 @@ class BlockedCommands:
         held, self._held = self._held, []
         self._held_keys.clear()
         self._held_scopes.clear()
-        self._resumed_at, self._resumed_due, self._held_due = self._turn.now, self._held_due, math.inf
+        self._offers.note_resumed(due=self._held_due)
+        self._held_due = math.inf
         queues = [self._queue_of(job.keys[0]) for job in held]
         due, self._is_released = set(queues) if self._is_released else self.delayed, False
         self.delayed = {queue for queue in due if queue.has_pending_batch()}

@@ -42,6 +42,8 @@ PUSHES_MAX: Final = 256
 """The most pushes to one list whose replies wait for offers."""
 REPEAT_S: Final = 0.4
 """How long a take waits for earlier offers before its node has to retry it, and a push before it replies."""
+SERIES_PAUSE_MAX_S: Final = 0.1
+"""If no offer ends for longer, held commands wait for a node that is stuck, and not for a CPU."""
 
 
 class _Push(Job):
@@ -92,6 +94,9 @@ class Offers:
         """By token: a take, and until when it waits for earlier offers."""
         self._pushes: dict[bytes, list[_Push]] = {}
         """By key, oldest first: the pushes whose lengths depend on open offers."""
+        self._ended_at = -math.inf
+        self._resumed_at, self._resumed_due = -math.inf, math.inf
+        """When held commands were resumed last, and their first deadline. Most may be held again in a moment."""
 
     def has_waiting(self) -> bool:
         """Return whether a take or a push waits for offers."""
@@ -142,6 +147,20 @@ class Offers:
             return 0
         elements = keyspace.store.open(partition, key).parts.get(kind)
         return 0 if elements is None else len(elements.cells)
+
+    # --- the commands that are held behind offers, which form a queue under overload
+
+    def note_ended(self) -> None:
+        self._ended_at = self._turn.now
+
+    def note_resumed(self, *, due: float) -> None:
+        self._resumed_at, self._resumed_due = self._turn.now, due
+
+    def crowded_due(self, *, held_due: float) -> float:
+        since = self._turn.now - SERIES_PAUSE_MAX_S
+        if self._ended_at < since:
+            return math.inf
+        return held_due if self._resumed_at < since else min(held_due, self._resumed_due)
 
     # --- the replies of pushes (rule 4)
 

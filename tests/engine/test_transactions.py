@@ -149,6 +149,7 @@ def test_without_a_quorum_for_all_keys_nothing_is_done() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.sources
 def test_a_node_with_an_overloaded_disk_refuses_a_transaction_as_a_whole() -> None:
     world = World(3)
     client = world.connect(0)

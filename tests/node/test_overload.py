@@ -309,7 +309,7 @@ STALLS = [
 
 
 @pytest.mark.parametrize("fault", STALLS)
-def test_stalled_commands_do_not_hold_up_clients_of_the_same_database(fault):
+def test_stalled_commands_hold_up_no_others(fault):
     scene, stalled, healthy = fault()
     for number in range(300):
         scene.send(0, *[stalled[(4 * number + each) % len(stalled)] for each in range(4)])
@@ -378,6 +378,7 @@ def test_a_shared_connection_that_gives_up_does_not_undo_its_newer_write(other):
     assert lab.read("GET k", "GET n") == [b"new", b"1" if other.startswith("INCR") else None]
 
 
+@pytest.mark.sources
 def test_writers_that_wait_for_eviction_queue_like_others():
     lab = Flooded(**{"db1-maxmemory-policy": "allkeys-lru", "db1-maxmemory": "1mb"})
     scene, clients = lab.scene, [lab.connect() for _ in range(12)]

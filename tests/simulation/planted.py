@@ -23,7 +23,7 @@ from respkv.simulation.features import Feature
 from respkv.simulation.linearizable.sharded_scenario import mixed_with_shards
 from respkv.simulation.mixed.mixed_scenario import RING_CHANGES, draw_mixed, draw_without_stock
 from respkv.simulation.paging.paging_scenario import mostly_collections
-from respkv.simulation.scenario import Flood, Scenario
+from respkv.simulation.scenario import Scenario
 from respkv.simulation.seeds import RARE
 from respkv.simulation.verdict import Verdict, play
 from tests.backup import test_backups_with_faults as test_moments
@@ -162,14 +162,6 @@ MIXED_BUGS = [name for name, bug in BUGS.items() if bug.features]
 def _with_monkeypatch(test: Callable[..., None], *arguments: object) -> None:
     with pytest.MonkeyPatch.context() as monkeypatch:
         test(*arguments, monkeypatch=monkeypatch)
-
-
-def _flood(flood: Flood) -> Callable[[], None]:
-    return partial(flooded.test_a_flood_only_slows_its_own_clients_down, flood)
-
-
-def _stall(fault: Callable[[], object]) -> Callable[[], None]:
-    return partial(flooded.test_stalled_commands_do_not_hold_up_clients_of_the_same_database, fault)
 
 
 SCENES: dict[str, Callable[[], None]] = {
@@ -655,26 +647,34 @@ SCENES: dict[str, Callable[[], None]] = {
     "any database may hold the streams": streamed.test_the_database_of_the_streams_stays_linearizable_and_unwatched,
     "sender stops after an exception": streamed.test_the_sender_starts_again_after_an_exception,
     # Overload.
-    "lanes never engage": _flood(flooded.PIPELINES),
+    "lanes never engage": partial(flooded.test_a_flood_only_slows_its_own_clients_down, flooded.PIPELINES),
     "lanes always engage": flooded.test_a_node_that_keeps_up_has_no_lanes,
     "lanes never disengage": flooded.test_an_operator_sees_the_queue_while_it_lasts,
     "databases share a lane": flooded.test_a_quiet_database_with_the_same_leader_does_not_queue,
-    "quorums share a lane": _stall(flooded.lost_majority),
-    "GET is in the lane of a leader": _stall(flooded.hung_leader_of_a_string),
-    "transactions share a lane": _stall(flooded.hung_leader_of_transactions),
+    "quorums share a lane": partial(flooded.test_stalled_commands_hold_up_no_others, flooded.lost_majority),
+    "GET is in the lane of a leader": partial(
+        flooded.test_stalled_commands_hold_up_no_others, flooded.hung_leader_of_a_string
+    ),
+    "transactions share a lane": partial(
+        flooded.test_stalled_commands_hold_up_no_others, flooded.hung_leader_of_transactions
+    ),
     "grant ends amid a transaction": flooded.test_a_transaction_queues_once,
-    "leaders share a lane": _stall(flooded.hung_peer),
+    "leaders share a lane": partial(flooded.test_stalled_commands_hold_up_no_others, flooded.hung_peer),
     "pipelines share a lane with single commands": flooded.test_a_single_command_does_not_queue_behind_pipelines,
     "window never grows": partial(flooded.test_thousands_of_workers_that_connect_at_once_soon_wait_for_jobs, 0.004),
-    "answers age from their end": _flood(flooded.SPREAD),
-    "grant is the whole pipeline": _flood(flooded.PIPELINES),
-    "grant without a queue has no limit": _flood(flooded.FEW_CLIENTS),
-    "every wait is for a CPU": _stall(flooded.empty_queue),
-    "no wait is for a CPU": _flood(flooded.PIPELINES),
+    "answers age from their end": partial(flooded.test_a_flood_only_slows_its_own_clients_down, flooded.SPREAD),
+    "grant is the whole pipeline": partial(flooded.test_a_flood_only_slows_its_own_clients_down, flooded.PIPELINES),
+    "grant without a queue has no limit": partial(
+        flooded.test_a_flood_only_slows_its_own_clients_down, flooded.FEW_CLIENTS
+    ),
+    "every wait is for a CPU": partial(flooded.test_stalled_commands_hold_up_no_others, flooded.empty_queue),
+    "no wait is for a CPU": partial(flooded.test_a_flood_only_slows_its_own_clients_down, flooded.PIPELINES),
     "distance is a wait for a CPU": partial(
         flooded.test_thousands_of_workers_that_connect_at_once_soon_wait_for_jobs, 0.04
     ),
-    "suspect delays all lanes": _stall(flooded.empty_queue_beside_a_suspect),
+    "suspect delays all lanes": partial(
+        flooded.test_stalled_commands_hold_up_no_others, flooded.empty_queue_beside_a_suspect
+    ),
     "leader hides its backlog": partial(
         _with_monkeypatch, flooded.test_a_leader_with_short_turns_reports_the_commands_that_it_has_put_off
     ),
@@ -696,7 +696,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "queue never refuses": flooded.test_commands_that_have_queued_for_a_long_gap_are_refused_and_their_connection_stays,
     "client without replies is refused": partial(flooded.test_a_client_that_reads_no_replies_is_never_refused, False),
     "skipped reply is a refusal": partial(flooded.test_a_command_without_a_reply_is_not_refused, flooded.SKIPPING),
-    "windows stay equal": _flood(flooded.SINGLE_COMMANDS),
+    "windows stay equal": partial(flooded.test_a_flood_only_slows_its_own_clients_down, flooded.SINGLE_COMMANDS),
     "queued input is parsed at once": flooded.test_a_queued_pipeline_is_parsed_only_when_it_may_begin,
 }
 """Bugs that need a rare order of events, each with a test that plays this order step by step. Random seeds find the

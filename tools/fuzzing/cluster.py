@@ -368,6 +368,7 @@ def _call_directly(world: World) -> None:
         "files": encode({"write-quorum": "-", "user app": "0123456789abcdef"}),
         "answered": encode([1]),
         "cursor-reader": encode([node.me, 1, 1]),
+        "backlog": b"",
         "summaries": encode([partition, [[partition, 0]]]),
     }
     for sequence, (name, argument) in enumerate(rpcs.items(), 1 << 20):
