@@ -45,6 +45,7 @@ NARROW_LANES: Final = (
     (lanes, "LANE_WINDOW_MIN", 1),
     (windows, "MEMORY_S", 0.002),
     (windows, "MEMORY_MAX_S", 0.002),
+    (windows, "MEMORY_WIDE_S", 0.002),
     (session, "PARSED_AT_ONCE_BYTES", 0),
 )
 """With these, a few clients queue as thousands do, and their pipelines and transactions run in many grants."""

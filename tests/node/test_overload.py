@@ -137,6 +137,22 @@ def test_cheap_commands_do_not_admit_a_burst_of_slow_ones():
     assert {str(client.replies[-1]) for client in lab.crowd} == {"1"}
 
 
+def test_the_lanes_disengage_under_a_load_that_the_node_keeps_up_with():
+    """Its commands take about 60 ms. They engage the lanes at first, because the node does not know that yet."""
+    lab = Flooded()
+    lab.flood(50, depth=8)
+    for process in lab.scene.world.processes:
+        process.set_overload(replace(SLOW, client_s=0.00001, leader_s=0.00013))
+    lab.end(*lab.crowd)
+    for number, client in enumerate(lab.crowd):
+        client.on_replies = lambda _, client=client, key=number: client.waiting or send(client, *[f"INCR n{key}"] * 8)
+        client.on_replies(None)
+    lab.scene.run(0.1)
+    assert lab.scene.node(lab.near).lanes.is_engaged
+    lab.scene.run(3.0)
+    assert not lab.scene.node(lab.near).lanes.is_engaged
+
+
 def test_a_pool_in_another_database_is_not_held_to_the_smallest_window():
     lab = Flooded()
     pool = [lab.scene.send(lab.near, "RESPKV QUORUM R all") for _ in range(200)]

@@ -685,7 +685,7 @@ SCENES: dict[str, Callable[[], None]] = {
     ),
     "commands share a window": flooded.test_cheap_commands_do_not_admit_a_burst_of_slow_ones,
     "eviction holds readers too": flooded.test_writers_that_wait_for_eviction_queue_like_others,
-    "short queue has a narrow window": flooded.test_a_pool_in_another_database_is_not_held_to_the_smallest_window,
+    "short queue has a narrow window": flooded.test_the_lanes_disengage_under_a_load_that_the_node_keeps_up_with,
     "leader hides its held commands": flooded.test_writes_to_a_stream_with_many_blocked_consumers_do_not_time_out,
     "reads hide that a client gives up": partial(
         flooded.test_a_shared_connection_that_gives_up_does_not_undo_its_newer_write, "GET other"

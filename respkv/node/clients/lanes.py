@@ -16,7 +16,7 @@ Rule 6: A proxy can hide a hang-up. So commands get -BUSY once their connection 
 That spares clients which read no replies: they would lose their commands silently.
 Rule 7: The longer the commands of a lane wait, the wider is its window. So nodes share a leader without a message. The
 leader's own clients get their answers sooner, and with equal windows they would crowd out those of the other nodes.
-But a short queue beside the flood of another database keeps the widest window, or cheap commands would hardly run.
+But a short queue has the widest window. Small batches cost more, so a narrow one would keep an ordinary load queued.
 Rule 8: Writers that wait for eviction have lanes of their own. So they keep their order, and rules 5 and 6 cover them.
 """
 
@@ -50,8 +50,6 @@ UNCHECKED_MAX: Final = 256
 NAMES_MAX: Final = 1000
 """The node's windows are forgotten if clients have sent more different names."""
 NAME_BYTES_MAX = 64
-SHORT_WAIT_S = 0.5
-"""A queue is short if its first connection has waited for less (rule 7)."""
 ENGAGED_S: Final = 1.0
 ROUND_S: Final = 1.2
 """A round of grants should take this long at `Window.rate`, which is about half the true rate."""
@@ -297,7 +295,6 @@ class Lanes:
         now, statistics = self._turn.now, self._statistics
         self._delays.probe()
         self._look_at = now + self._delays.interval_s
-        flooded = statistics.database
         statistics.clear_queues()
         for name, lane in list(self._lanes.items()):
             if lane.grants:
@@ -307,8 +304,7 @@ class Lanes:
             if lane.queue:
                 self._engaged_until = now + ENGAGED_S
                 since = next(iter(lane.queue.values()))
-                is_beside = name[0] != flooded and now - since < SHORT_WAIT_S
-                lane.widen(math.inf if is_beside else max(lane.age_s, now - since))
+                lane.widen(max(lane.age_s, now - since))
                 statistics.note_queue(name[0], name[1], clients_count=len(lane.queue), delay_s=now - since)
             elif not lane.grants and lane.answered < 1:
                 del self._lanes[name]

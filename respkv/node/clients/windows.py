@@ -11,6 +11,9 @@ MEMORY_MIN_S: Final = 0.02
 MEMORY_MAX_S = 0.1
 MEMORY_PER_WAIT: Final = 0.025
 """In a lane with a queue, it grows between these bounds by this share of the wait."""
+MEMORY_WIDE_S = 0.15
+SHORT_WAIT_S = 0.15
+"""A shorter wait is no overload. The window is then wide, as are those of the node, so that the queue can end."""
 
 
 class Window:
@@ -38,7 +41,8 @@ class Window:
 
     def widen(self, waited_s: float) -> None:
         """Adapt the window to how long commands wait for it."""
-        self.memory_s = min(MEMORY_MIN_S + MEMORY_PER_WAIT * waited_s, MEMORY_MAX_S)
+        narrow_s = min(MEMORY_MIN_S + MEMORY_PER_WAIT * waited_s, MEMORY_MAX_S)
+        self.memory_s = MEMORY_WIDE_S if waited_s < SHORT_WAIT_S else narrow_s
 
     def end(self, count: int, *, took_s: float) -> None:
         """Note answers. They age from when their commands began, or each burst of answers would admit a larger one."""
@@ -54,6 +58,7 @@ class NodeWindow(Window):
     def __init__(self, name: bytes, now: float, *, answered: float) -> None:
         super().__init__(now)
         self.name = name
+        self.memory_s = MEMORY_WIDE_S
         self.answered = answered
         self.room = 0
         """How many more commands may begin before the next check."""

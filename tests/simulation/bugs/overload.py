@@ -7,7 +7,7 @@ import math
 from respkv.coordinator.batches import WriteBatch
 from respkv.leader.blocked import BlockedCommands
 from respkv.leader.runner import CommandRunner
-from respkv.node.clients import lanes, session
+from respkv.node.clients import lanes, session, windows
 from respkv.node.clients.cpu_delays import CpuDelays
 from respkv.node.clients.lanes import Lanes
 from respkv.node.clients.windows import Window
@@ -119,7 +119,7 @@ def windows_stay_equal() -> list[Patch]:
 
 @bug("short queue has a narrow window")
 def short_queue_has_a_narrow_window() -> list[Patch]:
-    return [(lanes, "SHORT_WAIT_S", 0.0)]
+    return [(windows, "SHORT_WAIT_S", 0.0)]
 
 
 @bug("queued input is parsed at once")
