@@ -377,6 +377,17 @@ def test_a_queued_write_is_dropped_only_if_its_client_has_given_up(waited_s, val
     assert lab.info("clients_closed_as_stale") == (value is None)
 
 
+def test_a_client_that_gives_up_in_the_queue_just_as_its_node_pauses_is_dropped():
+    lab = Flooded()
+    client = lab.connect()
+    lab.flood(200)
+    send(client, "APPEND k old", "INCR n")
+    lab.scene.run(0.3)
+    client.process.stop(0.45)
+    hang_up(client)
+    assert lab.read("GET k") == [None]
+
+
 @pytest.mark.parametrize("other", ["GET other", "QUIT", "INCR other"])
 def test_a_shared_connection_that_gives_up_does_not_undo_its_newer_write(other):
     """After reads it is taken to have given up. After writes it may be a script, so its commands run at once."""

@@ -136,7 +136,8 @@ class Gaps:
                 # All are marked before the first is closed, because that can start the held commands of others.
                 session.state.mark_stale()
                 stale.append(session)
-            elif session.id in hang_ups:
+            elif session.id in hang_ups and session.queued_in is None:
+                # For a client that queues, its wait before the gap counts too (see `on_hang_up`).
                 session.state.hang_up()
         for session in stale:
             self._close(session, after_replies=gap_s < GAP_S)

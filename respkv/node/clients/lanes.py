@@ -16,7 +16,8 @@ Rule 6: A proxy can hide a hang-up. So commands get -BUSY once their connection 
 That spares clients which read no replies: they would lose their commands silently.
 Rule 7: The longer the commands of a lane wait, the wider is its window. So nodes share a leader without a message. The
 leader's own clients get their answers sooner, and with equal windows they would crowd out those of the other nodes.
-But a short queue has the widest window. Small batches cost more, so a narrow one would keep an ordinary load queued.
+A short queue gets the window of the longest one, so that neither starves. If all are short, the windows are wide: small
+batches cost more, and would keep an ordinary load queued.
 Rule 8: Writers that wait for eviction have lanes of their own. So they keep their order, and rules 5 and 6 cover them.
 """
 
@@ -32,6 +33,7 @@ from respkv.engine.forwarding import PASSED_ON_TIMEOUTS
 from respkv.engine.retries import long_gap_s
 from respkv.engine.spec import Where
 from respkv.metrics import QUEUE_REPORTED_S
+from respkv.node.clients import windows
 from respkv.node.clients.cpu_delays import CpuDelays
 from respkv.node.clients.schedule import ClientSchedule, ScheduledClient
 from respkv.node.clients.windows import Grant, LaneName, NodeWindow, Window
@@ -50,7 +52,8 @@ UNCHECKED_MAX: Final = 256
 NAMES_MAX: Final = 1000
 """The node's windows are forgotten if clients have sent more different names."""
 NAME_BYTES_MAX = 64
-ENGAGED_S: Final = 1.0
+ENGAGED_S: Final = 0.2
+"""The lanes disengage this long after the last queue. Each load that begins suddenly engages them at first."""
 ROUND_S: Final = 1.2
 """A round of grants should take this long at `Window.rate`, which is about half the true rate."""
 AGE_WEIGHT: Final = 0.05
@@ -89,6 +92,8 @@ class Lanes:
         self._lanes: dict[LaneName, Lane] = {}
         self._engaged_until = 0.0
         self._look_at = math.inf
+        self._longest_s = 0.0
+        """The longest wait in any lane, as of the last `_look`."""
         self._has_room = False
         """Whether a grant has ended in a lane that has a queue."""
         self._reported: tuple[float, int, int] | None = None
@@ -296,6 +301,7 @@ class Lanes:
         self._delays.probe()
         self._look_at = now + self._delays.interval_s
         statistics.clear_queues()
+        longest_s = 0.0
         for name, lane in list(self._lanes.items()):
             if lane.grants:
                 self._release_old(name, lane)
@@ -304,12 +310,15 @@ class Lanes:
             if lane.queue:
                 self._engaged_until = now + ENGAGED_S
                 since = next(iter(lane.queue.values()))
-                lane.widen(max(lane.age_s, now - since))
+                waited_s = max(lane.age_s, now - since)
+                lane.widen(waited_s if waited_s >= windows.SHORT_WAIT_S else self._longest_s)
+                longest_s = max(longest_s, waited_s)
                 statistics.note_queue(name[0], name[1], clients_count=len(lane.queue), delay_s=now - since)
             elif not lane.grants and lane.answered < 1:
                 del self._lanes[name]
             else:
                 self._room_of(lane)
+        self._longest_s = longest_s
         if self._reported is None and statistics.delay_s >= QUEUE_REPORTED_S:
             self._report_beginning()
         if now >= self._engaged_until:
