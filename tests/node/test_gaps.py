@@ -262,6 +262,30 @@ def test_a_long_call_without_heartbeats_is_told_from_a_pause_by_its_cpu_time(cpu
 
 
 @pytest.mark.slow
+def test_a_frame_that_is_handled_at_the_end_of_a_long_turn_begins_no_silence():
+    scene = new_scene()
+    idle = scene.send(0, "PING")
+    scene.process(0).work(4.0, sends_busy=True)
+    scene.run(3.99)
+    scene.node(0).gaps.note_peer()
+    scene.run(1.0)
+    assert idle.is_open
+
+
+@pytest.mark.slow
+def test_a_starved_call_that_ends_just_before_a_long_gap_is_no_pause():
+    """The node loses its CPU again between reading its CPU time and beginning the next turn."""
+    scene = new_scene()
+    idle, process = scene.send(0, "PING"), scene.process(0)
+    process.work(2.6, sends_busy=False)
+    gaps, began = scene.node(0).gaps, scene.node(0).coordinator.turn.now
+    scene.run(2.2)
+    gaps.note_work(began + 2.2, cpu_s=0.1, measure_share=lambda: 0.05)
+    scene.run(1.0)
+    assert idle.is_open
+
+
+@pytest.mark.slow
 def test_a_client_that_wants_no_replies_never_gives_up():
     scene = new_scene()
     client = scene.send(0, "CLIENT REPLY OFF")

@@ -72,7 +72,8 @@ class Gaps:
 
     def note_peer(self) -> None:
         """Note that a peer has sent a frame, or has refused a connection."""
-        self._heard_at = self._turn.now
+        # A long command may have run earlier in this turn. Its time is no silence of the peers.
+        self._heard_at = max(self._turn.now, self._busy_at)
 
     def note_busy(self, now: float) -> None:
         """Leave the time until a heartbeat out of a long gap (rule 3). This may interrupt a turn anywhere."""
@@ -88,8 +89,9 @@ class Gaps:
         if silent_s < GAP_S:
             return
         ratio = cpu_s / silent_s
-        is_long = silent_s >= self._long_pause_s or now - self._heard_at >= self._long_silence_s
-        may_be_starved = is_long and ratio >= STARVED_RATIO_MIN
+        # A starved node may lose its CPU once more before the gap is measured.
+        left_s = min(self._long_pause_s - silent_s, self._heard_at + self._long_silence_s - now)
+        may_be_starved = left_s <= GAP_S and ratio >= STARVED_RATIO_MIN
         if ratio >= WORK_RATIO_MIN or (may_be_starved and ratio >= measure_share() / SHARE_MARGIN):
             self._excuse(now)
 
