@@ -8,7 +8,7 @@ from typing import Final
 MEMORY_S = 0.06
 """The time constant with which an answer loses its weight. Under overload, commands take about 0.6 times as long."""
 MEMORY_MIN_S: Final = 0.02
-MEMORY_MAX_S = 0.1
+MEMORY_MAX_S = 0.08
 MEMORY_PER_WAIT: Final = 0.025
 """In a lane with a queue, it grows between these bounds by this share of the wait."""
 MEMORY_WIDE_S = 0.15
