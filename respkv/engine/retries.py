@@ -122,7 +122,8 @@ class _Attempt(Job):
         """Note that this command may have run, so that the earlier ones of its pipeline cannot run after it."""
         earlier, self.previous = self.previous, None
         while earlier is not None and not earlier.is_overtaken:
-            earlier.is_overtaken, earlier = True, earlier.previous
+            earlier.is_overtaken = True
+            earlier = earlier.previous
 
 
 class _State(Enum):

@@ -189,6 +189,26 @@ def test_no_compiled_code_waits_while_it_handles_an_exception() -> None:
     assert waiting == []
 
 
+def rebound_bases(statement):
+    """Return the variables that an assignment sets, while it also sets one of their attributes or items."""
+    parts = [part for target in statement.targets for part in ast.walk(target)]
+    names = [part for part in parts if isinstance(part, ast.Name)]
+    stored = {name.id for name in names if isinstance(name.ctx, ast.Store)}
+    return stored & {name.id for name in names if isinstance(name.ctx, ast.Load)}
+
+
+@pytest.mark.slow
+def test_no_compiled_assignment_writes_to_an_object_whose_variable_it_rebinds() -> None:
+    # In `link.flag, link = True, link.next`, mypyc frees the old `link` first. Writing the flag then crashed a node.
+    unsafe = [
+        f"{name}:{node.lineno}"
+        for name in HOT
+        for node in ast.walk(ast.parse(compilation.source_path(name).read_text()))
+        if isinstance(node, ast.Assign) and rebound_bases(node)
+    ]
+    assert unsafe == []
+
+
 def test_no_compiled_class_inherits_from_an_interpreted_one() -> None:
     # mypyc put the attributes of such an exception where its base keeps weak references. The collector then crashed.
     # `abc.ABC` and `typing.Generic` have empty `__slots__`, so they claim no place in an instance.
