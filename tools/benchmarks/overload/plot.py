@@ -34,7 +34,7 @@ class _Panel(NamedTuple):
 
 
 _PANELS = (
-    _Panel("goodput / capacity", (0, 0.25, 0.5, 0.75, 1, 1.25), lambda point: point.goodput, float),
+    _Panel("goodput / capacity", (0, 0.5, 1, 1.5, 2), lambda point: point.goodput, float),
     _Panel(
         "p99 latency of a pipeline, seconds", (0.001, 0.01, 0.1, 1, 10, 100), lambda point: point.latency_s, math.log
     ),
