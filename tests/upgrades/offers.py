@@ -137,7 +137,9 @@ def _console(respkv, node):
             console.kill()
     yield from (f"metric {name} {kind}" for name, kind in re.findall(r"^# TYPE (\w+) (\w+)$", text, flags=re.MULTILINE))
     for name, labels in re.findall(r"^(\w+)\{(.*)\}", text, flags=re.MULTILINE):
-        yield from (f"label {name} {label}" for label in re.findall(r'(\w+)="', labels))
+        # This one has samples only during a fault, as when the machine is slow. test_status_fitness.py has its labels.
+        if name != "respkv_node_problem":
+            yield from (f"label {name} {label}" for label in re.findall(r'(\w+)="', labels))
 
 
 def main():
