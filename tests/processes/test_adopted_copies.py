@@ -56,6 +56,9 @@ def test_an_adopted_copy_has_all_databases_and_its_own_archive(tmp_path):
         write(trial[0], "trial")
         write(production[0], "production")
         wait_archived([*production, *trial])
+        # The copy that is rebuilt last may have set its data aside and begun a new chain. That counts as the same
+        # history only once the other node's chain reaches as far.
+        wait_archived(trial)
         assert {path.name for path in url.glob("*/")} == {cluster_id(production[0]), cluster_id(trial[0])}
         assert respkv("archive", url, "--verify") == 0
         for node, value in ((production[0], b"production"), (trial[0], b"trial")):

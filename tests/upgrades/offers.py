@@ -129,17 +129,25 @@ def _console(respkv, node):
                 with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=60) as answer:
                     return answer.read().decode()
 
-            text = wait_until(
-                "the console has read a node", lambda: "respkv_commands_total{" in (text := get("/metrics")) and text
-            )
+            # A metric has labels only once it has a sample, and nodes publish their figures with a delay.
+            awaited = {line.split()[1] for line in listed() if line.startswith("label ") and respkv is PRESENT}
+            found = set()
+            awaited.add("respkv_commands_total")
+            wait_until("each listed metric has had a sample", lambda: _add_metrics(found, get("/metrics")) >= awaited)
+            yield from found
             yield from (f"json /data {name}" for name in json.loads(get("/data")))
         finally:
             console.kill()
-    yield from (f"metric {name} {kind}" for name, kind in re.findall(r"^# TYPE (\w+) (\w+)$", text, flags=re.MULTILINE))
+
+
+def _add_metrics(found, text):
+    """Add the offers of a page of metrics, and return the names of all metrics whose labels are known by now."""
+    found |= {f"metric {name} {kind}" for name, kind in re.findall(r"^# TYPE (\w+) (\w+)$", text, flags=re.MULTILINE)}
     for name, labels in re.findall(r"^(\w+)\{(.*)\}", text, flags=re.MULTILINE):
         # This one has samples only during a fault, as when the machine is slow. test_status_fitness.py has its labels.
         if name != "respkv_node_problem":
-            yield from (f"label {name} {label}" for label in re.findall(r'(\w+)="', labels))
+            found |= {f"label {name} {label}" for label in re.findall(r'(\w+)="', labels)}
+    return {line.split()[1] for line in found if line.startswith("label ")}
 
 
 def main():
