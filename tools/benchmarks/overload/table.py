@@ -49,7 +49,7 @@ QUIET_S = 0.1
 GOODPUT = 0.9
 USUAL = 0.98
 RECOVERY_S = 3.0
-RECOVERY_S_MAX = 40.0
+RECOVERY_S_MAX = 5 * RECOVERY_S
 OFFERED = (0.25, 0.5, 0.8, 1.0, 1.5, 2.0, 3.0, 5.0)
 
 
@@ -195,21 +195,20 @@ def curve(options: Options, folder: Path) -> Figures:
 
 def recovery(options: Options, folder: Path, *, load: Load) -> Figures:
     """The pool is back to normal once it needs no more connections than measure the capacity."""
-    for name in options.systems:
-        with options.running(name, folder) as system:
-            flooder, size = Flooder(system, load, database=0), options.scaled(POOLS[0])
-            times_s, backlogs_s = [], []
-            for _ in range(options.rounds):
-                rate, took_s = flooder.capacity(2 * options.scale).rate, 0.0
-                with flooder.crowd(depth=DEPTH, size=size) as crowd:
-                    crowd.run(8 * options.scale, rate=5 * rate)
-                    while crowd.busy_count > USUAL_CLIENTS and took_s < RECOVERY_S_MAX * options.scale:
-                        took_s += crowd.run(0.1, rate=0.8 * rate).seconds
-                times_s.append(took_s)
-                backlogs_s.append(size * DEPTH / rate)
-            took = ratio(times_s, [1.0] * len(times_s))
-            figure = Figure(load.title, (name, f"{statistics.median(backlogs_s):.1f}", str(took)))
-            yield figure.at_most(RECOVERY_S if name == OURS else None, took.median)
+    size = options.scaled(POOLS[0])
+    for name, title, flooder in options.cases(folder, load):
+        times_s, backlogs_s = [], []
+        for _ in range(options.rounds):
+            rate, took_s = flooder.capacity(2 * options.scale).rate, 0.0
+            with flooder.crowd(depth=DEPTH, size=size) as crowd:
+                crowd.run(8 * options.scale, rate=5 * rate)
+                while crowd.busy_count > USUAL_CLIENTS and took_s < RECOVERY_S_MAX * options.scale:
+                    took_s += crowd.run(0.1, rate=0.8 * rate).seconds
+            times_s.append(took_s)
+            backlogs_s.append(size * DEPTH / rate)
+        took = ratio(times_s, [1.0] * len(times_s))
+        figure = Figure(title, (name, f"{statistics.median(backlogs_s):.1f}", str(took)))
+        yield figure.at_most(RECOVERY_S if name == OURS else None, took.median)
 
 
 def usual(options: Options, folder: Path) -> Figures:
