@@ -1,7 +1,7 @@
 """How an expired collection or counter is removed if its key has a leader in each of several regions. Pure.
 
-With one leader, the expiry is removed by a change with a new version. With two, that change could win over the EXPIRE
-of the key's next life in the other region, and the key would never expire again.
+Removing the elements that a leader has seen would spare the other regions' last writes before the expiry. They would
+then count in the key's next life, as in the next window of a rate limiter.
 
 Rule 1: The key ends as if by a SET at the time of its expiry: the floor rises to that time, and no expiry is written.
 Rule 2: The floor also removes earlier writes that have not arrived. So it does not rise while a region is away, or is
@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from respkv.datatypes.collection import Collection
 from respkv.versions.clock import LOGIC_BITS, milliseconds
-from respkv.versions.records import ACTOR_AT, NEVER, STAMP_IN_EXPIRY_AT, TIME_IN_EXPIRY_AT, stamp_at, stamped
+from respkv.versions.records import ACTOR_AT, STAMP_IN_EXPIRY_AT, TIME_IN_EXPIRY_AT, stamp_at, stamped
 
 
 def end_of(expiry: bytes) -> int:
@@ -48,10 +48,10 @@ class Endings:
     def may_raise_floor(self, collection: Collection, now_ms: int) -> bool:
         """Return whether a collection has expired, and may be ended by raising its floor.
 
-        That is unsafe while earlier writes of another region may still arrive (rule 2).
+        That is unsafe while earlier writes of another region may still arrive (rule 2). It is also unsafe if the key
+        was deleted before its expiry, because another region may have created it again in between.
         """
-        has_expiry = collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER
-        return self.is_in_step and has_expiry and collection.expire_at_ms() <= now_ms
+        return self.is_in_step and collection.kind() != 0 and collection.expire_at_ms() <= now_ms
 
     def may_delete(self, expiry: bytes) -> bool:
         """Return whether background expiry may delete a collection with this past expiry (rule 3)."""

@@ -10,7 +10,7 @@ from respkv.datatypes.types.deadlines import CUTOFF_RELEASE, changing_deadlines,
 from respkv.datatypes.types.unexpired import Unexpired, can_remove
 from respkv.keyspace.key_changes import KeyChanges
 from respkv.versions import records
-from respkv.versions.records import FOREVER, HASH, SET, TYPE_AT
+from respkv.versions.records import FOREVER, HASH, SET, TYPE_AT, VERSION_BYTES
 
 FEATURES: Final = {HASH: formats.FIELD_EXPIRY, SET: formats.MEMBER_EXPIRY}
 """What the cluster needs before an element of a type gets an expiry."""
@@ -24,8 +24,8 @@ def write_expiring(db: KeyChanges, key: bytes, kind: int, *, hides_expired: bool
     is_new = not (is_emptied or db.holds(record, kind))
     part = db.write_part(partition, key, record, kind=kind, is_new=is_new)
     collection = db.last_changed()
-    if is_emptied and records.expiry_of(record) is not None:
-        collection.set_expiry(part.version, FOREVER)
+    if is_emptied:
+        collection.end_expiry(part.version, as_of=record[:VERSION_BYTES])
     elements = Unexpired(collection, kind, now_ms=db.now_ms if hides_expired else 0)
     elements.on_expired = partial(_note_expired, db, key, kind, 1)
     return elements
@@ -98,6 +98,8 @@ def delete_expired_elements(db: KeyChanges, key: bytes, *, until_ms: int) -> boo
     collection, version = db.store.open(partition, key), db.next_version(partition, record)
     ends_step = db.store.elements.cache.begin_removal()
     count = db.rules.delete_expired_elements(collection, version, record=record, until_ms=until_ms, ends_step=ends_step)
+    if not collection.kind():
+        db.end_emptied(partition, collection)
     db.store.update(partition, key, collection)
     db.collections[key] = collection
     if count:

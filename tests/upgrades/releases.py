@@ -20,7 +20,9 @@ FORMAT_8 = "da8ed6e6"
 RELEASE_0_8 = "d38186d2"
 """The second and last release of format 8."""
 FORMAT_9 = "cf0af9c1"
-"""Release 0.9.0, the last one before this."""
+"""Release 0.9.0."""
+RELEASE_0_10 = "dc73aa5e"
+"""The last release before this one."""
 
 
 def has_commit(commit: str) -> bool:

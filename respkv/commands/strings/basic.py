@@ -97,7 +97,8 @@ def _set(request: Request, words: list[bytes]) -> Write:
     name, key, value, *rest = words
     expire_at_ms = moment_in(parse_expiring(rest, SET_OPTIONS), command=name, now_ms=request.now_ms)
     if expire_at_ms is not None and expire_at_ms <= request.now_ms:
-        return Write([(key, request.tombstone())])
+        # This node does not know the key's expiry. A tombstone without one would remove it from concurrent increments.
+        return Write([(key, request.tombstone(request.now_ms))])
     return Write([(key, request.string(value, expire_at_ms))])
 
 

@@ -18,7 +18,7 @@ class Candidate(msgspec.Struct, array_like=True, gc=False):
     hash: int
     """The hash of the key with its record."""
     plan: int
-    """REAP or SETTLE, and in a `Reap` also RAISE_FLOOR."""
+    """REAP, END_EXPIRY or SETTLE, and in a `Reap` also RAISE_FLOOR."""
 
 
 Batch = Annotated[list[Candidate], msgspec.Meta(max_length=KEYS_PER_BATCH)]

@@ -52,14 +52,14 @@ from respkv.repair.reaping.reap_messages import (
     pack_batch,
     unpack_batch,
 )
-from respkv.repair.reaping.tombstones import KEEP, RAISE_FLOOR, REAP, SETTLE
+from respkv.repair.reaping.tombstones import END_EXPIRY, KEEP, RAISE_FLOOR, REAP, SETTLE
 from respkv.resp.writer import OK
 from respkv.storage.cold_reapable import stays_as_it_is
 from respkv.storage.key_counts import is_for_reaper
 from respkv.transport.rpc_methods import RpcHandler
 from respkv.transport.steps import Pause, Rest, RpcRequest, Step, Steps, Until
 from respkv.versions.clock import milliseconds
-from respkv.versions.records import is_collection, is_plain, traits
+from respkv.versions.records import is_collection, is_plain, traits, without_expiry
 from respkv.versions.vectors import settled
 
 ANSWER_S: Final = 5.0
@@ -383,7 +383,7 @@ class Reaper:
         return found ^ xxh64_intdigest(ballot) if ballot else found
 
     def _decide(self, record: bytes, age_ms: int) -> int:
-        """Return what to do with a record now: KEEP, REAP or SETTLE."""
+        """Return what to do with a record now: KEEP, REAP, END_EXPIRY or SETTLE."""
         wall_ms = self._local.turn.wall_ms
         decided = tombstones.plan(record, wall_ms=wall_ms)
         if decided != KEEP and tombstones.is_ripe(
@@ -602,6 +602,7 @@ class Reaper:
         store = self._local.store
         dropped: list[bytes] = []
         shortened: list[bytes] = []
+        ended: list[bytes] = []
         living = frozenset(reap.living)
         tombstones.raise_reaped_stamp(reap.below, store=store, turn=self._local.turn)
         for each in reap.batch:
@@ -612,6 +613,9 @@ class Reaper:
                 continue
             if decided == REAP:
                 dropped.append(key)
+            elif decided == END_EXPIRY:
+                ended += (key, without_expiry(record))
+                store.merge(partition, key, ended[-1])
             elif decided in {SETTLE, RAISE_FLOOR}:
                 if not is_collection(record):
                     store.replace(partition, key, settled(record))
@@ -625,7 +629,7 @@ class Reaper:
                 # compared again.
                 shortened += (key, store.get_for_log(key))
         delete_copies(dropped, store=store, turn=self._local.turn, by_all=True)
-        self._local.log_writes(shortened)
+        self._local.log_writes(shortened + ended)
         self.reaped_total += len(dropped)
         self.settled_total += len(shortened) >> 1
 

@@ -22,6 +22,9 @@ The tombstone is then reaped again.
 Rule 4: in the same way, all replicas shorten the vectors of siblings and the contexts of collections to what is still
 needed. The leader shortens its own copy in the turn in which it asks the others. So its next write reaches them after
 that.
+Rule 5: a tombstone keeps the expiry of its key for concurrent writes. If that time is still ahead, the three steps
+first only remove the expiry, and the next pass purges the tombstone. Purged at once, a tombstone that returns by rule 3
+would give its expiry to the key's next life. Nodes of respkv 0.10.0 do not agree to this, and wait for the expiry.
 """
 
 from __future__ import annotations
@@ -43,6 +46,7 @@ from respkv.versions.records import (
     is_reapable,
     newest_stamp_of,
     pack_stamp,
+    reapable_since_ms,
     siblings_in,
 )
 from respkv.versions.vectors import settled
@@ -54,14 +58,19 @@ SETTLE: Final = 2
 RAISE_FLOOR: Final = 3
 """Replaces SETTLE for a collection in the last step, where SETTLE means `Collection.collapse`, which can undo a
 deletion. Nodes of respkv 0.1.0 ignore this plan, and get the floor by repair."""
+END_EXPIRY: Final = 4
+"""Remove the future expiry of a tombstone (rule 5)."""
 
 
 def plan(record: bytes, *, wall_ms: int) -> int:
-    """Return what to do with a record once all replicas have it: KEEP, REAP or SETTLE."""
+    """Return what to do with a record once all replicas have it: KEEP, REAP, END_EXPIRY or SETTLE."""
     if not is_reapable(record):
         return KEEP
     if not holds_value(record):
-        return REAP if _expired_at(record) <= wall_ms else KEEP
+        if _expired_at(record) <= wall_ms:
+            return REAP
+        # The value of a string may have expired only by the clock of another node.
+        return END_EXPIRY if record[FORM_AT] != SIBLINGS and reapable_since_ms(record) <= wall_ms else KEEP
     return SETTLE if is_collection(record) or settled(record) != record else KEEP
 
 
@@ -76,7 +85,7 @@ def is_ripe(record: bytes, *, clock: int, wall_ms: int, grace_ms: int) -> bool:
     """Return whether a record is so old that no request can still bring an older one. `clock` is the present stamp."""
     if milliseconds(clock) - milliseconds(newest_stamp_of(record)) < grace_ms:
         return False
-    return holds_value(record) or wall_ms - _expired_at(record) >= grace_ms
+    return holds_value(record) or not 0 <= wall_ms - _expired_at(record) < grace_ms
 
 
 def stamp_above(record: bytes) -> bytes:
