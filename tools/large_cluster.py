@@ -39,6 +39,7 @@ from respkv.simulation.gray.gray_results import repeated_results
 from respkv.simulation.gray.gray_run import DRAIN_S, GrayRun
 from respkv.simulation.gray.gray_scenario import FAILOVER_S, OF_REGIONS, PROMISES, gray_scenario
 from respkv.simulation.history import Outcome
+from respkv.simulation.mortal_keys import MortalKeys
 from respkv.simulation.process import Process
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.world import STEP_S, World
@@ -270,7 +271,7 @@ def play_scene(scene: str, options: argparse.Namespace) -> bool:
         found = list(LargeRun(world, scene, restarts=options.restarts or options.nodes).play())
     else:
         world = TimedWorld(gray_scenario(scene, **sizes))
-        found = list(GrayRun(world).play())
+        found = list(GrayRun(world).play(MortalKeys(world)))
     found += world.trace.problems
     if max(world.longest)[0] > TURN_MAX_S:
         found.insert(0, f"a turn took more than {TURN_MAX_S} s")

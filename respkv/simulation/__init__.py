@@ -35,6 +35,7 @@ Its clients:
 `cuts`          a cut as a client sees it after a restore
 `pipelines`     seeds with `--pipelines`: their clients, and the checks of program order
 `floods`        seeds with `--overload`: more commands than the cluster can run, and the checks of who is served
+`mortal_keys`   clients that create keys with an expiry and remove them, and the checks of what merges make of that
 `endings`       clients that close or reset their connections in a pipeline, and the check that a prefix of it has run
 
 Folders:

@@ -30,6 +30,7 @@ class Programs:
         self.end = 0.0
         """When the load ends. Programs begin nothing after that, and undo the harm that they have done."""
         self._running_count = 0
+        self._login: Packet = []
 
     def programs(self) -> list[Program]:
         raise NotImplementedError
@@ -41,6 +42,10 @@ class Programs:
     def check_cut(self, snapshot: Snapshot) -> Iterator[str]:
         """Check what a backup or a restore holds."""
         return iter(())
+
+    def log_in_with(self, words: list[bytes]) -> None:
+        """Let `connect` and `read_at_rest` send this command first."""
+        self._login = [words]
 
     def start(self, seconds: float) -> None:
         self.end = self.world.schedule.now + seconds
@@ -80,7 +85,7 @@ class Programs:
             return None
         reader = Reader(self.world, self.rng.choice(running))
         reader.prefix = self.world.scenario.prefix(database)
-        (selecting,) = yield from send(reader, [[b"SELECT", b"%d" % database]])
+        *_, selecting = yield from send(reader, [*self._login, [b"SELECT", b"%d" % database]])
         if selecting.outcome is Outcome.DONE:
             return reader
         reader.close()
@@ -98,6 +103,8 @@ class Programs:
     def read_at_rest(self, database: int, packet: Packet) -> list[object]:
         world = self.world
         reader = Reader(world, self.rng.choice(world.gateways() if world.scenario.regions else world.present))
+        for words in self._login:
+            reader.ask(words)
         reader.select(database)
         replies = reader.ask(*packet)
         reader.close()

@@ -70,7 +70,13 @@ class ShortRun:
     """Plays a scenario with regions, or with mixed features. The methods that check yield violations."""
 
     def __init__(
-        self, world: World, linearizable: LinearizableLoad | None, backups: Backups, encounters: Encounters
+        self,
+        world: World,
+        linearizable: LinearizableLoad | None,
+        backups: Backups,
+        encounters: Encounters,
+        *,
+        mortal: Programs,
     ) -> None:
         self._world = world
         self._encounters = encounters
@@ -96,7 +102,7 @@ class ShortRun:
             self._beside += [subscribers, UniqueKeys(world, self._fork(), subscribers)]
             self._beside += [Filters(world), Documents(world), TopKeys(world), RangeRemovals(world)]
             self._beside += [TrimmedSets(world), Intersections(world)]
-        self._beside.append(self._sets)
+        self._beside += [self._sets, mortal]
         self._backups = backups
         self._beside.append(backups)
         world.network.on_wide_frame = self._on_wide_frame

@@ -28,6 +28,7 @@ from respkv.simulation.gray.waking import play_waking
 from respkv.simulation.linearizable.linearizable_load import LinearizableLoad
 from respkv.simulation.mixed.encounters import Encounters
 from respkv.simulation.mixed.expiring_sets import ExpiringSets
+from respkv.simulation.mortal_keys import MortalKeys
 from respkv.simulation.operator.operator_run import OperatorRun
 from respkv.simulation.pipelines import play_pipelines
 from respkv.simulation.scenario import Scenario
@@ -105,27 +106,28 @@ def _judge(scenario: Scenario, *, keep_trace: bool) -> Verdict:
     world = World(scenario, keep_trace=keep_trace)
     has_own_load = bool(scenario.gray or scenario.gap or scenario.flood)
     load = None if scenario.linearizable is None or has_own_load else LinearizableLoad(world, scenario.linearizable)
-    backups, encounters = Backups(world), Encounters(world)
+    backups, encounters, mortal = Backups(world), Encounters(world), MortalKeys(world)
     try:
         if scenario.actions:
-            found = list(OperatorRun(world).play())
+            found = list(OperatorRun(world, mortal).play())
         elif scenario.has_pipelines:
             found = list(play_pipelines(world))
         elif scenario.flood:
             found = list(play_flood(world))
         elif scenario.gap:
-            found = list(play_waking(world))
+            found = list(play_waking(world, mortal))
         elif scenario.gray:
-            found = list(GrayRun(world).play())
+            found = list(GrayRun(world).play(mortal))
         elif scenario.regions or scenario.features:
-            found = _play_short(world, load, backups, encounters)
+            found = _play_short(world, ShortRun(world, load, backups, encounters, mortal=mortal), backups)
         elif scenario.clients or load is None:
-            found = _play(world, load, backups)
+            found = _play(world, load, backups, mortal)
         else:
-            found = list(_play_alone(world, load, backups))
+            found = list(_play_alone(world, load, backups, mortal))
         encounters.note_sections()
         found += load.check_history(backups.snapshots) if load else ()
         found += encounters.check_loading([*world.history.requests, *(load.history.requests if load else ())])
+        found += () if found else mortal.check_at_end()
     except (Exception, ProcessDied):  # A node also dies when a check reads a row that it lacks.
         found = [traceback.format_exc()]
     found += world.trace.problems
@@ -154,8 +156,7 @@ def _with_database_names(text: str, scenario: Scenario) -> str:
     return text
 
 
-def _play_short(world: World, load: LinearizableLoad | None, backups: Backups, encounters: Encounters) -> list[str]:
-    run = ShortRun(world, load, backups, encounters)
+def _play_short(world: World, run: ShortRun, backups: Backups) -> list[str]:
     if obstacle := run.play():
         return [obstacle]
     return [*_check_at_rest(world, backups), *run.check(), *check_sections(world), *run.check_expiries()]
@@ -170,7 +171,7 @@ def _check_at_rest(world: World, backups: Backups) -> Iterator[str]:
     yield from groups.check_groups(world)
 
 
-def _play_alone(world: World, load: LinearizableLoad, backups: Backups) -> Iterator[str]:
+def _play_alone(world: World, load: LinearizableLoad, backups: Backups, mortal: MortalKeys) -> Iterator[str]:
     """Play a scenario that has only a linearizable database. Few of its checks need a cluster at rest."""
     scenario, schedule = world.scenario, world.schedule
     world.start()
@@ -179,6 +180,7 @@ def _play_alone(world: World, load: LinearizableLoad, backups: Backups) -> Itera
     faults = Faults(world, random.Random(world.rng.random()))
     faults.start()
     backups.start(scenario.load_s)
+    mortal.start(scenario.load_s)
     world.grow()
     schedule.run_until(schedule.now + scenario.load_s)
     world.trace.note("healing")
@@ -200,7 +202,7 @@ def _play_alone(world: World, load: LinearizableLoad, backups: Backups) -> Itera
         yield from check_sections(world)
 
 
-def _play(world: World, load: LinearizableLoad | None, backups: Backups) -> list[str]:
+def _play(world: World, load: LinearizableLoad | None, backups: Backups, mortal: MortalKeys) -> list[str]:
     scenario, schedule = world.scenario, world.schedule
     world.start()
     schedule.run_until(START_S)
@@ -216,7 +218,8 @@ def _play(world: World, load: LinearizableLoad | None, backups: Backups) -> list
     faults.start()
     backups.start(scenario.load_s + FORGETTING_S * scenario.forgets)
     sets = ExpiringSets(world)
-    sets.start(scenario.load_s)
+    for programs in sets, mortal:
+        programs.start(scenario.load_s)
     world.grow()
     forgetting = Forgetting(world, random.Random(f"forgetting {scenario.seed}"))
     if scenario.forgets:
@@ -229,7 +232,8 @@ def _play(world: World, load: LinearizableLoad | None, backups: Backups) -> list
     for client in clients:
         client.stop()
     world.trace.note("the load ends")
-    world.wait(lambda: next(iter(unanswered(clients) + backups.unanswered() + sets.unanswered()), ""), DRAIN_S)
+    beside = backups, sets, mortal
+    world.wait(lambda: "waiting" * bool(unanswered(clients) or any(each.unanswered() for each in beside)), DRAIN_S)
     if unrest := world.wait(world.unrest, REST_S):
         return [f"not at rest {REST_S} s after everything was healed: {unrest}"]
     schedule.run_until(schedule.now + ROUTES_S)
@@ -238,7 +242,10 @@ def _play(world: World, load: LinearizableLoad | None, backups: Backups) -> list
     if scenario.operates:
         _repair_everything(world)
     elif scenario.may_differ:
-        _read_everything(world)
+        _read_from_all_replicas(world, copies.all_keys(world))
+    elif not scenario.compares_trees:
+        # A replica that discards its expired copy for a delta lacks the rest of the key until it is repaired.
+        _read_from_all_replicas(world, mortal.stored_keys())
     schedule.run_until(schedule.now + copies.last_expiry_s(world))
     # Wait again: a tombstone that is removed right now is still on some of the replicas.
     if unrest := world.wait(world.unrest, REST_S):
@@ -289,10 +296,10 @@ def _unmet(world: World, before: dict[NodeId, dict[NodeId, int]]) -> str:
     return ""
 
 
-def _read_everything(world: World) -> None:
-    """Read every key from all replicas, so that read repair copies records that have one copy and no hint."""
+def _read_from_all_replicas(world: World, stored_keys: list[bytes]) -> None:
+    """Read some keys, so that read repair copies records that have one copy and no hint."""
     keys: dict[tuple[int, int], list[bytes]] = {}
-    for key in copies.all_keys(world):
+    for key in stored_keys:
         keys.setdefault((world.primaries(key)[0].index, database_of(key)), []).append(shown(key))
     for (index, database), owned in keys.items():
         reader = Reader(world, world.processes[index])

@@ -38,6 +38,7 @@ from tests.datatypes import test_unions_in_a_cluster as test_unions
 from tests.engine import test_long_scripts_in_a_cluster as test_long_scripts
 from tests.engine import test_offers
 from tests.engine import test_retries as retried
+from tests.keyspace import test_removals
 from tests.leader import test_handover
 from tests.linearizable import test_hung_disks as hung
 from tests.linearizable import test_hung_followers as followers
@@ -93,6 +94,7 @@ from tests.simulation.bugs import (
     overload,
     quorums,
     relays,
+    removals,
     repair,
     retries,
     rings,
@@ -135,6 +137,7 @@ FILES = (
     overload,
     quorums,
     relays,
+    removals,
     repair,
     retries,
     rings,
@@ -698,6 +701,27 @@ SCENES: dict[str, Callable[[], None]] = {
     "skipped reply is a refusal": partial(flooded.test_a_command_without_a_reply_is_not_refused, flooded.SKIPPING),
     "windows stay equal": partial(flooded.test_a_flood_only_slows_its_own_clients_down, flooded.SINGLE_COMMANDS),
     "queued input is parsed at once": flooded.test_a_queued_pipeline_is_parsed_only_when_it_may_begin,
+    "emptied key loses its expiry": partial(
+        test_removals.test_a_write_that_survives_a_removal_keeps_its_expiry, *test_removals.LAST_MEMBER
+    ),
+    "deleted string loses its expiry": partial(
+        test_removals.test_a_write_that_survives_a_removal_keeps_its_expiry, *test_removals.PLAIN_NUMBER
+    ),
+    "increment leaves its deadline behind": (
+        test_removals.test_an_increment_that_survives_the_removal_of_its_field_keeps_its_expiry
+    ),
+    "next life undoes a later EXPIRE": (
+        test_removals.test_the_next_life_of_a_key_does_not_undo_a_later_expire_of_the_other_side
+    ),
+    "floor rises over a deleted key": (
+        test_removals.test_a_write_at_the_expiry_of_a_deleted_key_spares_its_next_life_in_another_region
+    ),
+    "tombstone waits for its expiry": partial(
+        test_removals.test_tombstones_are_purged_long_before_their_expiry, {"directives": test_removals.GRACE}
+    ),
+    "tombstone is purged with its expiry": partial(
+        _with_monkeypatch, test_removals.test_a_replica_that_misses_the_purge_gives_the_next_life_no_expiry, 1
+    ),
 }
 """Bugs that need a rare order of events, each with a test that plays this order step by step. Random seeds find the
 others."""

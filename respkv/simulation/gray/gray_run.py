@@ -42,7 +42,7 @@ from respkv.simulation.gray.gray_results import (
 from respkv.simulation.gray.gray_scenario import EARLIER_FORMAT, MEMORY_BYTES, OF_READS, PROMISES
 from respkv.simulation.history import Request
 from respkv.simulation.process import Process
-from respkv.simulation.programs import Packet
+from respkv.simulation.programs import Packet, Programs
 from respkv.simulation.world import World
 from respkv.versions.clock import CLOCK_AHEAD_MAX_MS
 
@@ -85,8 +85,8 @@ class GrayRun:
         self._has_named: set[int] = set()
         self._has_moved: set[int] = set()
 
-    def play(self) -> Iterator[str]:
-        """Yield the violations."""
+    def play(self, beside: Programs) -> Iterator[str]:
+        """Yield the violations. The programs `beside` run during the fault."""
         world, schedule = self._world, self._world.schedule
         world.start()
         if obstacle := world.wait(self._why_not_started, START_S):
@@ -102,6 +102,7 @@ class GrayRun:
             yield from self._start_probes(database, self._packets[database])
         for process in world.processes:
             process.on_turn = partial(self._on_turn, process, process.on_turn)
+        beside.start(self._promise.seconds)
         self._hurry()
         schedule.run_until(schedule.now + self._rng.uniform(0.2, 0.4))
         # The fault meets commands in flight.

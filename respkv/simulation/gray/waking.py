@@ -43,8 +43,8 @@ HANG_UPS: Final = ("seen", "late", "hidden")
 _SET: Final = b"return redis.call('SET', KEYS[1], ARGV[1])"
 
 
-def play_waking(world: World) -> Iterator[str]:
-    """Play such a seed, and return its violations."""
+def play_waking(world: World, beside: Programs) -> Iterator[str]:
+    """Play such a seed, and return its violations. The programs `beside` run during the gap."""
     world.start()
     if unrest := world.wait(lambda: world.unrest() if world.is_bootstrapped() else "starting", PATIENCE_S):
         yield f"not at rest after the start: {unrest}"
@@ -55,6 +55,7 @@ def play_waking(world: World) -> Iterator[str]:
     load = Waking(world, random.Random(world.rng.random()))
     load.start(BEGIN_S + world.scenario.load_s + 1.0)
     endings.start(2 * BEGIN_S)
+    beside.start(BEGIN_S + world.scenario.load_s)
     if unrest := world.wait(lambda: "".join(load.unanswered() + endings.unanswered()) or world.unrest(), PATIENCE_S):
         yield f"not at rest after the gap: {unrest}"
         return

@@ -19,7 +19,7 @@ from respkv.simulation.world import World
 ADMIN: Final = {f"{USER}admin": "secret ~* &*"}
 """The user with which the operator logs in. No action changes it."""
 PATIENCE_S: Final = 60.0
-_LOGIN: Final = "AUTH admin secret"
+LOGIN: Final = "AUTH admin secret"
 _QUESTIONS: Final = (
     *(f"CONFIG GET {name}" for name in (*DIRECTIVES, EDIT_QUORUM)),
     *(f"ACL GETUSER {line.removeprefix(USER)}" for line in USERS),
@@ -136,7 +136,7 @@ class Desk:
         return self.send_at_once([(host, line)], is_local=is_local)[0]
 
     def send_at_once(self, commands: list[tuple[Host, str]], *, is_local: bool = True) -> list[object]:
-        packets = [(host, [_LOGIN, line]) for host, line in commands]
+        packets = [(host, [LOGIN, line]) for host, line in commands]
         replies = [reply for _, reply in self._ask(packets, is_local=is_local)]
         for (host, line), reply in zip(commands, replies, strict=True):
             self.tell(f"n{host.index}: {line}{'' if is_local else ' from another machine'} returns {reply!r}")
@@ -144,11 +144,11 @@ class Desk:
 
     def ask_all(self, hosts: list[Host], line: str) -> list[object]:
         """Return the reply of each host to a command."""
-        return [reply for _, reply in self._ask([(host, [_LOGIN, line]) for host in hosts])]
+        return [reply for _, reply in self._ask([(host, [LOGIN, line]) for host in hosts])]
 
     def post(self, host: Host, *lines: str) -> None:
         """Send commands without waiting for their replies."""
-        reader = self._open(host, [_LOGIN, *lines])
+        reader = self._open(host, [LOGIN, *lines])
         reader.on_replies = lambda _: None if reader.waiting else reader.close()
 
     def _open(self, host: Host, lines: list[str], *, is_local: bool = True) -> Reader:
@@ -176,7 +176,7 @@ class Desk:
         hosts = [host for host in hosts if host.is_up]
         attempts = [f"AUTH default {password}" for password in self.default_passwords]
         views = {}
-        packets = [(host, ["PING", *attempts, _LOGIN, *_QUESTIONS]) for host in hosts]
+        packets = [(host, ["PING", *attempts, LOGIN, *_QUESTIONS]) for host in hosts]
         for host, replies in zip(hosts, self._ask(packets), strict=True):
             pong, *results, login = replies[: -len(_QUESTIONS)]
             if login != b"OK":

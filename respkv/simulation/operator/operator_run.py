@@ -15,7 +15,7 @@ from typing import Final
 from respkv.config.conf_lines import EDIT_QUORUM, PASSWORD, USER
 from respkv.simulation.config_files import EMPTY, NO_PASSWORD, Texts, rules_for
 from respkv.simulation.operator.operator_access import Access
-from respkv.simulation.operator.operator_desk import ADMIN, BrokenPromiseError, Desk, Host, code_of, is_success
+from respkv.simulation.operator.operator_desk import ADMIN, LOGIN, BrokenPromiseError, Desk, Host, code_of, is_success
 from respkv.simulation.operator.operator_promises import (
     DIRECTIVES,
     LINES,
@@ -26,12 +26,14 @@ from respkv.simulation.operator.operator_promises import (
     meant,
     passwords_in,
 )
+from respkv.simulation.programs import Programs
 from respkv.simulation.small_steps import purges_early
 from respkv.simulation.world import World
 
 PAUSES_S: Final = (0.02, 0.5, 1.5)
 AGREEMENT_S: Final = 2.5
 """Connected members have carried out all proposals after this time."""
+BESIDE_S: Final = 4.0
 REFUSAL_S: Final = 5.0
 """A new node that is no member after this time has been refused."""
 WRONG_KINDS: Final = ("stale", "stale", "empty", "sample", "other", "foreign", "foreign")
@@ -48,8 +50,10 @@ _CONSTANT: Final = {"tombstone-grace": "61", **ADMIN}
 class OperatorRun:
     """Plays the actions of a scenario. Each public method except `play` is one."""
 
-    def __init__(self, world: World) -> None:
-        self._world, self._desk = world, Desk(world)
+    def __init__(self, world: World, beside: Programs) -> None:
+        """The programs `beside` run for some time after each network partition has begun."""
+        self._world, self._desk, self._beside = world, Desk(world), beside
+        beside.log_in_with(LOGIN.encode().split())
         self._rng = rng = random.Random(f"operator {world.scenario.seed}")
         self._numbers = itertools.count(200)
         self._members = self._desk.members
@@ -187,6 +191,7 @@ class OperatorRun:
             host.side = host.index % 2 if by_region else self._rng.randrange(2)
         self._tell(f"a network partition separates {[host.index for host in self._members if host.side]}")
         self._desk.connect()
+        self._beside.start(BESIDE_S)
 
     def heal(self) -> None:
         if any(host.side for host in self._members):
