@@ -1,0 +1,28 @@
+"""What short histories merge into. CI plays a sample, and the stage `release` plays all of the shortest ones."""
+
+import random
+
+import pytest
+
+from tests.keyspace.explorer import SETTINGS, explore
+from tests.keyspace.histories import longer, shortest
+
+pytestmark = [pytest.mark.slow, pytest.mark.sources]
+HISTORIES_PER_CLUSTER = 3000
+
+
+@pytest.mark.parametrize("name", SETTINGS)
+def test_a_sample(name):
+    setting = SETTINGS[name]
+    histories = random.Random(name).sample(shortest(), 300) + longer(140, sides_count=len(setting.sides))
+    assert explore(histories, setting) == []
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("name", SETTINGS)
+def test_all(name):
+    setting = SETTINGS[name]
+    histories = longer(20_000, sides_count=3) if len(setting.sides) == 3 else shortest() + longer(6000, sides_count=2)
+    size = HISTORIES_PER_CLUSTER // (20 if setting.has_long_scripts else 1)
+    parts = [histories[start : start + size] for start in range(0, len(histories), size)]
+    assert [fault for part in parts for fault in explore(part, setting)] == []
