@@ -20,7 +20,7 @@ from respkv.simulation.disk import Disk
 from respkv.simulation.paging.stored_units import Content, contents, record_of
 from respkv.storage.changes import Change
 from respkv.storage.store import Store
-from respkv.versions.records import ABSENT, describe, is_collection
+from respkv.versions.records import ABSENT, describe, has_only_lost_expiry, is_collection
 
 CHECKS_PER_AUDIT: Final = 200
 """The keys that are not in memory are compared with the tables once in this many checks."""
@@ -105,6 +105,8 @@ class FeedCopy:
         for key in keys:
             partition = store.partition(key)
             held, copied = self._stored(partition, key), self._records.get(key, ABSENT)
+            if has_only_lost_expiry(copied, held):
+                copied = self._records[key] = held
             if held != copied and _content(without_flushed(held, store.flush_stamps[partition])) != _content(copied):
                 self._report(f"the feed has missed a change of {key!r} from {describe(copied)} to {describe(held)}")
             if not held and not copied:

@@ -11,7 +11,8 @@ Rule 3: A flush is published before the changed keys, without the keys that it r
 below its stamp, which may be only some elements or siblings of a key. The store removes them later, so a listener reads
 through `Store.open` or `without_flushed`.
 Rule 4: Nothing is published at the moment when a key or a field expires. A listener checks expiry times itself.
-Rule 5: Loading, scanning, unloading, opening and packing a record are not published.
+Rule 5: Loading, scanning, unloading, opening and packing a record are not published. Nor is it published that a
+tombstone loses its expiry.
 Rule 6: A listener does not write to the store.
 """
 

@@ -197,7 +197,12 @@ class Explorer:
 
 
 def is_documented(history):
-    """Return whether merging.md lists this way to lose an expiry: HINCRBY after the time of an unseen HSETEX."""
+    """Return whether merging.md lists this way to lose an expiry.
+
+    These are SETBIT on a deleted plain string, and HINCRBY after the time of an unseen HSETEX.
+    """
+    if history.kind == "bitmap" and history.start.startswith("SET "):
+        return True
     return any(
         one.side != other.side and "HSETEX" in one.text and "HINCRBY" in other.text and other.is_late > one.is_late
         for one, other in itertools.combinations(history.steps, 2)

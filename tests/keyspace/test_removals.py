@@ -1,5 +1,7 @@
 """A write that survives a removal keeps its expiry. `test_explorer.py` plays all short histories of that."""
 
+from functools import partial
+
 import pytest
 
 from respkv.repair.reaping.reaper import Reaper
@@ -156,3 +158,27 @@ def test_a_linearizable_database_keeps_no_expiry_in_its_tombstones():
     prefix = scene.world.scenario.stored_prefix(1)
     held = [held_record(scene.process(0), prefix + key.encode()) for key in MORTALS]
     assert [(bool(record), records.expiry_of(record)) for record in held] == [(True, None)] * 3
+
+
+@pytest.mark.parametrize("value", ["5", "text"])
+def test_a_key_that_both_sides_have_deleted_begins_its_next_life_without_an_expiry(value):
+    steps = "B DEL k", "A DEL k", "B HSET k f 1"
+    assert merged(f"SET k {value} EX 100", *steps, read="HGET k f; TTL k") == [b"1", -1]
+
+
+def test_a_deleted_string_that_is_no_number_gives_its_expiry_to_no_other_key():
+    steps = "B SET k 100", "A DEL k", "B INCR k"
+    assert merged("SET k text EX 100", *steps, read="GET k; TTL k") == [b"1", -1]
+
+
+def test_clients_do_not_notice_that_a_tombstone_loses_its_expiry():
+    scene = Streamed(directives=GRACE)
+    scene.ask(0, *CREATIONS, *DELETIONS)
+    scene.news()
+    listener, keys = Listener(scene, 0), " ".join(MORTALS)
+    listener.call("HELLO 3", "CLIENT TRACKING ON", f"EXISTS {keys}", f"WATCH {keys}")
+    held = partial(held_record, scene.process(0))
+    scene.wait_until(lambda: not any(records.expiry_of(held(key.encode())) for key in MORTALS), step_s=0.05)
+    assert any(held(key.encode()) for key in MORTALS)
+    assert listener.call("MULTI", "PING", "EXEC")[-1] == [b"PONG"]
+    assert scene.news() == listener.texts() == []

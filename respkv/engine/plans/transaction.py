@@ -33,7 +33,7 @@ from respkv.resp.numbers import digits
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import EMPTY_ARRAY, INTERNAL_ERROR, NULL_2, array, null_array
 from respkv.transport.steps import Lead, Read, Result, Steps
-from respkv.versions.records import identity, is_visible
+from respkv.versions.records import has_only_lost_expiry, identity, is_visible
 
 Watched = tuple[bytes, bool]
 """The version of a key, and whether the key exists."""
@@ -172,7 +172,7 @@ def has_changed(before: Watched, after: Watched) -> bool:
     If a key is still missing, only a later version is a change: its tombstone may have been removed.
     """
     (old, existed), (new, exists) = before, after
-    return before != after if existed or exists else new > old
+    return before != after if existed or exists else new > old and not has_only_lost_expiry(old, new)
 
 
 def watched_in(key: bytes, record: bytes, request: Request) -> Watched:
