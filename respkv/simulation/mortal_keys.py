@@ -94,7 +94,7 @@ class MortalKeys(Programs):
     def __init__(self, world: World) -> None:
         super().__init__(world, random.Random(f"mortal keys {world.scenario.seed}"))
         scenario = world.scenario
-        databases = scenario.databases if scenario.first_format == formats.NEWEST else scenario.databases[:1]
+        databases = scenario.databases if formats.DATABASES.is_in(scenario.first_format) else scenario.databases[:1]
         usable = [each for each in databases if each not in {scenario.linearizable, scenario.cache}]
         self._database = self.rng.choice(usable or [0])
         uses = [NUMBER, *COLLECTIONS, *[FIELD] * scenario.members_expire]

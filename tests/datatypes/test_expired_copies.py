@@ -164,7 +164,9 @@ class Cut:
         """Add an element, as a leader does it."""
         collection = open_record(self.copies[place])
         if not is_visible(self.copies[place], self.now_ms) and collection.expiry[24:] not in NEVER:
+            last = collection.context.newest()
             collection.clear(self.version(place))
+            collection.end_expiry(self.version(place), as_of=last)
             self.keep(place, collection)
         name = self.version(place)
         collection.part(SET, name).put(name, b"")

@@ -115,7 +115,7 @@ def test_settling_keeps_an_expiry(*, is_last_change: bool) -> None:
 
 
 @KINDS
-def test_a_deletion_overrides_a_concurrent_expire_whether_or_not_an_earlier_persist_was_settled(kind: int) -> None:
+def test_a_deletion_leaves_a_concurrent_expire_whether_or_not_an_earlier_persist_was_settled(kind: int) -> None:
     collection = counted(kind, lives=2)
     collection.set_expiry(stamped(40, actor(3)), records.FOREVER)
     increment(collection, kind, stamped(45, actor(3)))
@@ -123,4 +123,4 @@ def test_a_deletion_overrides_a_concurrent_expire_whether_or_not_an_earlier_pers
         expiring, deleted = open_record(before), open_record(before)
         expiring.set_expiry(stamped(50, actor(4)), 1 << 41)
         deleted.clear(stamped(60, actor(9)))
-        assert open_record(merge(expiring.pack(), deleted.pack())).expire_at_ms() == records.FOREVER
+        assert open_record(merge(expiring.pack(), deleted.pack())).expire_at_ms() == 1 << 41

@@ -8,6 +8,8 @@ import pytest
 
 from tools.cluster.harness import HOST
 
+os.environ["RQ_KEY_PREFIX"] = "{rq}"  # Must be set before a test imports rq. Workers inherit it.
+
 
 @pytest.fixture
 def urls(request: pytest.FixtureRequest) -> list[str]:

@@ -93,6 +93,11 @@ def test_a_cleared_limiter_expires_and_a_logout_holds(sides):
         assert [client.ttl(key) > 0 for key in client.scan_iter("LIMITS*")] == [True] * len(users)
 
 
+class Worker(rq.SimpleWorker):
+    def _install_signal_handlers(self):
+        """It runs in the process of pytest, which needs its own."""
+
+
 @pytest.mark.stock("node", "bullmq")
 def test_bullmq_and_rq_refuse_jobs_on_the_minority_side_and_run_all_others(sides, tmp_path):
     queues = [rq.Queue(connection=redis.Redis.from_url(url)) for url in sides.urls()]
@@ -107,13 +112,13 @@ def test_bullmq_and_rq_refuse_jobs_on_the_minority_side_and_run_all_others(sides
         with sides.partitioned():
             assert tell_bullmq("add", 0, "majority") == "added"
             assert "NOQUORUM" in tell_bullmq("add", 1, "minority")
-            assert rq.SimpleWorker(queues[:1], connection=queues[0].connection).work(burst=True)
+            assert Worker(queues[:1], connection=queues[0].connection).work(burst=True)
             with pytest.raises(redis.ResponseError, match="NOQUORUM"):
                 queues[1].enqueue("math.sqrt", 9, depends_on=first.id)
         assert tell_bullmq("add", 1, "minority") == "added"
         assert tell_bullmq("work", 1) == "before majority minority"
     dependent = queues[1].enqueue("math.sqrt", 9, depends_on=first.id)
-    assert rq.SimpleWorker(queues[1:], connection=queues[1].connection).work(burst=True)
+    assert Worker(queues[1:], connection=queues[1].connection).work(burst=True)
     assert (first.return_value(), dependent.return_value()) == (2, 3)
 
 
@@ -128,12 +133,13 @@ def test_a_chord_of_celery_ends_although_a_part_has_ended_on_the_minority_side(s
 
     with ExitStack() as stack:
         stack.enter_context(worker("majority"))
-        with worker("minority"):
-            wait_until("both parts have begun", lambda: have_parts("began"))
-            with sides.partitioned():
-                (tmp_path / "go").touch()
-                wait_until("both parts have ended", lambda: have_parts("ended"))
-        # The worker of the minority side has exited, and its supervisor starts it again.
+        first = stack.enter_context(worker("minority"))
+        wait_until("both parts have begun", lambda: have_parts("began"))
+        with sides.partitioned():
+            (tmp_path / "go").touch()
+            wait_until("both parts have ended", lambda: have_parts("ended"))
+            wait_until("the worker of the minority side exits", first.has_exited)
+        # Its supervisor starts it again.
         stack.enter_context(worker("minority"))
         callback = tmp_path / "callback"
         assert (

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -10,9 +9,6 @@ from contextlib import contextmanager
 
 import pytest
 import redis
-
-os.environ["RQ_KEY_PREFIX"] = "{rq}"  # Must be set before rq is imported. The worker inherits it.
-
 import rq
 
 from tools.cluster.harness import HOST, Cluster, wait_until

@@ -26,6 +26,9 @@ class Program:
     def __init__(self, process: subprocess.Popen[bytes]) -> None:
         self._process = process
 
+    def has_exited(self) -> bool:
+        return self._process.poll() is not None
+
     def write(self, line: str) -> None:
         self._process.stdin.write(f"{line}\n".encode())
 

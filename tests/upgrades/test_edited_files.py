@@ -29,6 +29,8 @@ def test_an_edit_and_a_missed_config_set_of_an_earlier_release_both_stay(tmp_pat
             cluster.wait_ready()
 
         cluster.start()
+        # These releases serve before they have saved the settings with which they have founded the cluster.
+        wait_until("the settings are saved", (new.folder / "state" / "cluster-value").exists)
         new.entry = present
         restart("--tombstone-grace", "99")
         # Release 0.6.0 has remembered its last start, so the new option is an edit.

@@ -11,7 +11,9 @@ from celery import Celery, chord
 
 url, side = os.environ["REDIS_URL"], os.environ["SIDE"]
 app = Celery("partition_celery", broker=url, backend=url)
-app.conf.update(task_acks_late=True, broker_transport_options={"visibility_timeout": 3})
+# By default, workers look for timed-out tasks only every 100 seconds.
+options = {"visibility_timeout": 3, "unacked_restore_interval": 1, "unacked_restore_throttle": 1}
+app.conf.update(task_acks_late=True, broker_transport_options=options)
 
 
 @app.task(name="part")
