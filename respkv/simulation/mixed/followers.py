@@ -155,7 +155,7 @@ class Follower(Programs):
             yield f"the entries {self._rescans} ask for a rescan of db{FOLLOWED} without a reason"
 
     def check_outage(self) -> Iterator[str]:
-        """Let keys expire while a node is down (rule 3). It stays down, so no other check may follow."""
+        """Let keys expire while a node is down (rule 3). It then starts again, so the cluster is no longer at rest."""
         world, nodes = self.world, self.world.nodes()
         if not self._patterns or self.rng.random() >= OUTAGE_RATIO:
             return
@@ -170,7 +170,8 @@ class Follower(Programs):
                 return
         world.schedule.run_until(world.schedule.now + EXPIRY_S / 3)
         self.run_to_end([self._poll(FOLLOWED)])
-        self.rng.choice(replicas).kill()
+        victim = self.rng.choice(replicas)
+        victim.kill()
         world.schedule.run_until(world.schedule.now + EXPIRY_S + NAMED_WITHIN_S)
         fields: set[bytes] = set()
 
@@ -181,5 +182,6 @@ class Follower(Programs):
             fields.update(field for _, entry in request.reply for field in entry)
 
         self.run_to_end([read()])
+        world.start_again(victim, after_s=0.0)
         if b"rescan" not in fields and not fields.issuperset(names):
             yield f"the expiry of {sorted(set(names) - fields)} was not named while a node was down"
