@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterator
 
 from respkv.cluster.detector import BUSY_INTERVAL_S
 from respkv.pulse import PULSE
+from respkv.server import kernel
 
 WORK_MIN_S = 0.04
 """A turn sends heartbeats after this much work. With a tenth of a core, that is still before peers lose patience."""
@@ -27,9 +28,6 @@ MEASURE_INTERVAL_S = 0.01
 TIMER_S = 0.04
 PROBE_S, PROBE_CPU_S = 0.5, 0.05
 """`measure_share` ends after this time or this CPU time. A quota is usually granted anew every 0.1 s."""
-TICKS_CLOCK = -4
-"""Linux's CPUCLOCK_PROF of the calling thread, which counts timer ticks. The exact CPU clock can include a time in
-which the whole virtual machine was paused."""
 
 
 class Heartbeats:
@@ -53,11 +51,11 @@ class Heartbeats:
         """Start to measure anew. Turns within `MEASURE_INTERVAL_S` of the last call need not call this."""
         self._due = now + BUSY_INTERVAL_S
         self._cpu_before_s, self._read_s = self._cpu_clock(), 0.0
-        self._ticks_s = time.clock_gettime(TICKS_CLOCK)
+        self._ticks_s = kernel.thread_ticks_s()
 
     def take_cpu_s(self) -> float:
         """Return the CPU time of the main thread since the last call, or since the turn began."""
-        before_s, self._ticks_s = self._ticks_s, time.clock_gettime(TICKS_CLOCK)
+        before_s, self._ticks_s = self._ticks_s, kernel.thread_ticks_s()
         return self._ticks_s - before_s
 
     def measure_share(self) -> float:
@@ -102,11 +100,11 @@ class Heartbeats:
         signal.signal(signal.SIGVTALRM, on_timer)
         # System calls of libraries continue after the signal, instead of failing with EINTR.
         signal.siginterrupt(signal.SIGVTALRM, False)
-        signal.setitimer(signal.ITIMER_VIRTUAL, TIMER_S, TIMER_S)
+        kernel.set_cpu_timer(TIMER_S)
         PULSE.connect(self.beat)
         try:
             yield
         finally:
             PULSE.connect(None)
-            signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+            kernel.set_cpu_timer(0)
             signal.signal(signal.SIGVTALRM, signal.SIG_IGN)

@@ -28,6 +28,7 @@ from respkv.config.link_policy import Credentials
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.node import turns
+from respkv.server.kernel import set_option
 from respkv.server.names import Host
 from respkv.server.peers import Basis, OutgoingLink, Peers, drop_unsent_on_close
 from respkv.server.sockets import HANDSHAKE_S
@@ -298,7 +299,7 @@ class _Target:
             # Nodes on one machine can be told apart by their loopback addresses. Such a source reaches no other kind of
             # address.
             if all(each.startswith("127.") and is_loopback(each) for each in (source, host)):
-                opened.setsockopt(socket.IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, 1)
+                set_option(opened, socket.IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, 1)
                 await opened.bind((source, 0))
             await opened.connect((host, self.address.cluster_port))
             if is_loopback(announced) and not is_loopback(host) and opened.getsockname()[0] != opened.getpeername()[0]:
@@ -306,7 +307,7 @@ class _Target:
                 raise PeerProtocolError(
                     f"this node announces {announced}, which other machines cannot reach: set cluster-announce-ip"
                 )
-            opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            set_option(opened, socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             # The reactor's epoll will watch the socket instead of trio.
             connection = socket.socket(fileno=opened.detach())
         connection.setblocking(False)

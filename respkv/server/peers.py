@@ -17,6 +17,7 @@ from respkv.config.link_policy import Credentials, LinkPolicy, policy_of
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.node import turns
+from respkv.server import kernel
 from respkv.server.sockets import READ, WRITE, Channel, Handshakes, Sockets
 from respkv.server.tls import Certificates, TlsSocket
 from respkv.server.tls_port import TlsPort
@@ -42,7 +43,7 @@ _INBOX_VIEW: Final = memoryview(_INBOX)
 
 
 def drop_unsent_on_close(connection: socket.socket) -> None:
-    connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    kernel.set_option(connection, socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
 
 class Basis:
@@ -197,7 +198,7 @@ class OutgoingLink(Channel):
 
         Others contain delayed acknowledgements.
         """
-        info = self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, MIN_RTT_OFFSET + 4)
+        info = kernel.tcp_info(self.socket, MIN_RTT_OFFSET + 4)
         return int.from_bytes(info[MIN_RTT_OFFSET:], sys.byteorder)
 
     def switch(self, connected: socket.socket, *, proof: bytes, secret: bytes, basis: Basis) -> socket.socket:

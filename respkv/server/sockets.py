@@ -15,6 +15,7 @@ from respkv.config.founders import host_and_port, unix_address
 from respkv.config.settings import Settings
 from respkv.node import turns
 from respkv.node.node import Node
+from respkv.server.kernel import set_option
 from respkv.server.open_files import connection_limits
 
 READ: Final = select.EPOLLIN
@@ -77,7 +78,7 @@ class ListenerChannel(Channel):
             if accepted.family == socket.AF_UNIX:
                 self._accept(accepted, unix_address(self._sockets.settings.unixsocket))
                 continue
-            accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            set_option(accepted, socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             keep_alive(accepted, self._sockets.settings.tcp_keepalive)
             self._accept(accepted, host_and_port(*address[:2]))
 
@@ -240,7 +241,7 @@ def keep_alive(connection: socket.socket, interval_s: int) -> None:
     """Notice after about twice this time that the other side has vanished, or never if the interval is 0."""
     interval_s = min(interval_s, KEEP_ALIVE_S_MAX)
     if interval_s:
-        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, interval_s)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(interval_s // 3, 1))
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
+        set_option(connection, socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        set_option(connection, socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, interval_s)
+        set_option(connection, socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(interval_s // 3, 1))
+        set_option(connection, socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)

@@ -10,7 +10,7 @@ from functools import partial
 
 import pytest
 
-from respkv.server.clients import unacknowledged_bytes
+from respkv.server.kernel import unacknowledged_bytes
 from tools.cluster.harness import running_cluster, wait_until
 from tools.cluster.wire import packed
 

@@ -17,7 +17,7 @@ import pytest
 from respkv.config.settings import Settings
 from respkv.ids import NO_CLUSTER
 from respkv.node import turns
-from respkv.server.clients import unacknowledged_bytes
+from respkv.server.kernel import unacknowledged_bytes
 from respkv.server.peers import STRANGERS_MAX, Basis, OutgoingLink, PeerChannel, Peers
 from respkv.server.sockets import Sockets
 from respkv.server.tls import Certificates

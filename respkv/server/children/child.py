@@ -9,13 +9,15 @@ from typing import Final
 
 from setproctitle import setproctitle
 
+from respkv.server.kernel import lower_priority
+
 NICENESS: Final = 5
 """If processors are scarce, the node comes first."""
 
 
 def begin_child(title: str) -> None:
     setproctitle(title)
-    os.nice(NICENESS)
+    lower_priority(NICENESS)
     threading.Thread(target=_end_with_node, daemon=True).start()
 
 

@@ -34,6 +34,7 @@ from respkv.engine.archiving import Report, Role
 from respkv.errors import DamageError, StorageError
 from respkv.server.allocator import map_large_blocks
 from respkv.server.children.child import NICENESS
+from respkv.server.kernel import lower_priority
 from respkv.storage.disk.files import make_directory
 from respkv.storage.disk.holds import ARCHIVE_MOUNT, HOLDS_NAME, hold_path
 
@@ -254,7 +255,7 @@ def main(*, may_ask_node: bool = True) -> None:
     directory, place = Path(sys.argv[1]), Place(*sys.argv[2:5])
     retention_s, min_free_bytes = map(int, sys.argv[5:7])
     setproctitle(f"respkv archive {directory}")
-    os.nice(NICENESS)
+    lower_priority(NICENESS)
     map_large_blocks()
     # systemd sends SIGTERM to all processes of a unit at once. The child has to upload the node's last writes.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
