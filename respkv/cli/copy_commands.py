@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -9,9 +10,11 @@ from pathlib import Path
 from typing import Annotated, Final
 
 import typer
+from redis.exceptions import NoPermissionError
 from rich.text import Text
 
 from respkv.cli.output import ADVANCED, EXIT_OK, EXIT_PROBLEM, complain, print_parts, progress_bar, say
+from respkv.client.redis_node import RedisNode, is_unknown
 from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally
 from respkv.databases import DATABASES
@@ -19,6 +22,10 @@ from respkv.errors import RefusedError
 from respkv.resp.glob import PATTERN_BYTES_MAX
 
 TERMINAL: Final = Reporter(say=say, complain=complain, progress_bar=progress_bar)
+SYNC_ATTEMPTS: Final = 10
+SYNC_TIMEOUT_MS: Final = 1000
+SYNC_INTERVAL_S: Final = 1.0
+"""That of `appendfsync everysec`, the default."""
 
 IntoOption = Annotated[
     int | None,
@@ -81,6 +88,21 @@ def _inode_of(path: Path) -> int | None:
         return path.stat().st_ino
     except OSError:
         return None
+
+
+def sync_cluster(cluster: RedisNode, tally: Tally) -> None:
+    """Make all live nodes sync their logs, so that a power failure loses nothing that they have acknowledged."""
+    reply: object = None
+    for _ in range(SYNC_ATTEMPTS):
+        (reply,) = cluster.ask([b"WAITAOF", 1, 0, SYNC_TIMEOUT_MS])
+        if isinstance(reply, list) and reply[0]:
+            return
+        if isinstance(reply, NoPermissionError) or is_unknown(reply):
+            complain("warning: without WAITAOF, the keys are on disk only as soon as appendfsync says")
+            time.sleep(2 * SYNC_INTERVAL_S)
+            return
+    cause = reply if isinstance(reply, Exception) else "too few nodes have confirmed it"
+    tally.fail(b"the last keys", f"they may not be synced to disk yet: {cause}")
 
 
 def report(tally: Tally, place: str, *notes: str) -> int:

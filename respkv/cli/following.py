@@ -14,9 +14,10 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import Final, TypeVar
 
-from respkv.cli.copy_commands import TERMINAL, report_failures
+from respkv.cli.copy_commands import TERMINAL, report_failures, sync_cluster
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, complain, progress_bar, say
 from respkv.client.connection import UnreachableError
 from respkv.client.redis_node import RedisNode
@@ -60,7 +61,7 @@ def run_following(origin: RedisNode, cluster: RedisNode, plan: Plan, *, is_once:
         rest = Rest(follower, cluster, plan, TERMINAL)
         if plan.is_export:
             rest.refuse_conflicts()
-        run = _Run(follower, rest, is_once=is_once)
+        run = _Run(follower, rest, cluster=None if plan.is_export else cluster, is_once=is_once)
         try:
             with (
                 _signals(run.on_signal, signal.SIGINT, signal.SIGTERM),
@@ -100,7 +101,9 @@ class _Every:
 
 
 class _Run:
-    def __init__(self, follower: Follower, rest: Rest, *, is_once: bool) -> None:
+    def __init__(self, follower: Follower, rest: Rest, *, cluster: RedisNode | None, is_once: bool) -> None:
+        """`cluster` is the target, if that is respkv."""
+        self._cluster = cluster
         self._follower, self._rest, self._is_once = follower, rest, is_once
         self._quiet_s = follower.source.quiet_s()
         self._of_definitions = Tally("copied")
@@ -273,6 +276,9 @@ class _Run:
             complain("warning: the source is a replica. What it has not received from its master is not copied")
         if rounded := [each.rounded for each in self._follower.mirrors.values() if each.rounded is not None]:
             complain(ROUNDED.format(show_keys(rounded[:1], 1)))
+        if self._cluster is not None:
+            first = min((each.target.database for each in self._follower.mirrors.values()), default=0)
+            self._patiently(partial(sync_cluster, self._cluster.in_database(first), tally))
         if tally.failed_count:
             report_failures(tally, "the two sides are not equal")
             return EXIT_PROBLEM

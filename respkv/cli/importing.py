@@ -17,6 +17,7 @@ from respkv.cli.copy_commands import (
     explaining_interrupts,
     pattern_of,
     report,
+    sync_cluster,
 )
 from respkv.cli.following import run_following
 from respkv.cli.output import complain, progress_bar
@@ -91,8 +92,8 @@ def run_import(
     `?ssl_ca_certs=FILE&ssl_certfile=FILE&ssl_keyfile=FILE` to the URL. If its certificates do not list the addresses of
     its nodes, add `ssl_check_hostname=false`.
 
-    Exit code 0: everything was copied, and with --follow both sides are equal; 1: something was not, and the reason was
-    shown; 2: a server did not answer.
+    Exit code 0: everything was copied and is synced to disk, and with --follow both sides are equal; 1: something was
+    not, and the reason was shown; 2: a server did not answer.
     """
     source = address_in(url, cluster=address)
     origin, cluster = RedisNode(source), RedisNode(address)
@@ -168,6 +169,7 @@ def _copy_once(
         # Libraries belong to all databases, but the user may be limited to the targets.
         writer = Writer(cluster.in_database(min(targets.values())), tally, TERMINAL, is_expiry_absolute=False)
         count = 0 if match else sum(map(writer.write_library, libraries_of(first.nodes, tally)))
+        sync_cluster(cluster.in_database(min(targets.values())), tally)
     except (KeyboardInterrupt, UnreachableError):
         report(tally, place, "the import has not come to its end")
         raise

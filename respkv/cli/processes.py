@@ -98,7 +98,7 @@ def _run_child(run: Callable[[], int], *, arm: Callable[[], None], title: str, f
         setproctitle(title)
         for number, file in enumerate(files):
             os.dup2(file, number)
-        os.closerange(len(files), os.sysconf("SC_OPEN_MAX"))
+        os.closerange(len(files), _end_of_descriptors())
         for number in STOP_SIGNALS:
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
@@ -109,6 +109,14 @@ def _run_child(run: Callable[[], int], *, arm: Callable[[], None], title: str, f
     finally:
         # The child must not return into the code of its parent.
         os._exit(code)
+
+
+def _end_of_descriptors() -> int:
+    """Return a number above all open descriptors. Some Pythons close each number, and the limit may be a billion."""
+    try:
+        return max(int(path.name) for path in Path("/proc/self/fd").iterdir()) + 1
+    except OSError:
+        return os.sysconf("SC_OPEN_MAX")
 
 
 def dying_with(parent: int) -> Callable[[], None]:

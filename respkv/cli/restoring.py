@@ -34,6 +34,7 @@ from respkv.cli.copy_commands import (
     explaining_interrupts,
     pattern_of,
     report,
+    sync_cluster,
 )
 from respkv.cli.output import EXIT_PROBLEM, complain, progress_bar, say
 from respkv.client.connection import Address, UnreachableError, is_database_refused
@@ -90,8 +91,8 @@ def run_restore(  # noqa: PLR0913 - one for each option
 
     The commands in an append-only file of Redis are not replayed. A snapshot that may lack such writes is refused.
 
-    Exit code 0: everything was restored; 1: something was not, or the archive has a fault, and the reason was shown; 2:
-    the node did not answer.
+    Exit code 0: everything was restored, and is synced to disk; 1: something was not, or the archive has a fault, and
+    the reason was shown; 2: the node did not answer.
     """
     if at is None:
         append_only.refuse_commands(Path(source))
@@ -183,6 +184,7 @@ def _restore_file(
             with progress_bar("restoring", total=len(data)) as show:
                 for _ in _restore(file, cluster, targets, tally, has_libraries=has_libraries, bitmaps=bitmaps):
                     show(completed=file.position, said=f"{tally.count} keys")
+            sync_cluster(cluster.in_database(min(targets.values(), default=0)), tally)
     except OSError as error:
         raise RefusedError(f"cannot read {name}: {error.strerror}") from None
     except (ClientError, ValueError) as error:

@@ -62,6 +62,7 @@ def test_a_fork_has_its_own_output_signals_and_title_and_no_other_files(tmp_path
         "import os, signal, sys; from pathlib import Path; from respkv.cli.processes import Fork, stop\n"
         "log, kept = Path(sys.argv[1]), os.open(sys.argv[1], os.O_CREAT)\n"
         "signal.signal(signal.SIGTERM, lambda *_: None)\n"
+        "os.closerange = lambda low, high, close=os.closerange: close(low, high) if high < 100 else 1 / 0\n"
         "def describe():\n"
         "    print(Path('/proc/self/cmdline').read_text().strip('\\0 '), os.getpgid(0) == os.getpid(), flush=True)\n"
         "    return 3 if os.path.exists(f'/proc/self/fd/{kept}') else 4\n"

@@ -22,12 +22,13 @@ from respkv.copying.tally import Tally
 from respkv.datatypes.dumps import dumped_string
 from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.rdb import files
+from respkv.storage.disk.mark import read_marks
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET
 from tests.support.command_line import respkv
 from tests.support.sample_data import EXPIRY_MS, LIBRARY, contents, fill
 from tests.support.snapshots import forbid_moments
 from tests.support.stock import stock_server
-from tools.cluster.harness import Cluster, free_ports, wait_until
+from tools.cluster.harness import HOST, Cluster, free_ports, running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.stock("redis-server")]
 
@@ -312,3 +313,19 @@ def test_a_backup_replaces_only_regular_files(tmp_path: Path, capsys: pytest.Cap
     assert "is not a regular file" in capsys.readouterr().err
     assert (tmp_path / "pipe").is_fifo()
     assert list(tmp_path.iterdir()) == [tmp_path / "pipe"]
+
+
+@pytest.mark.slow
+def test_a_restore_and_an_import_end_only_when_the_logs_are_synced(tmp_path):
+    with running_cluster(tmp_path, count=2, directives=["--appendfsync", "no"]) as cluster:
+        port = cluster[0].port
+
+        def synced_positions():
+            return [read_marks(node.folder / "log")[0].position for node in cluster.nodes]
+
+        assert cluster[0].ask("SET", "k", bytes(100_000)) == b"OK"
+        assert respkv("backup", tmp_path / "b.rdb", "-p", port) == 0
+        for database, words in enumerate([("restore", tmp_path / "b.rdb"), ("import", f"redis://{HOST}:{port}/0")], 1):
+            before = synced_positions()
+            assert respkv(*words, "--into", database, "-p", port) == 0
+            assert all(now > then + 100_000 for now, then in zip(synced_positions(), before, strict=True))

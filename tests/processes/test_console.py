@@ -6,14 +6,18 @@ import contextlib
 import json
 import re
 import shutil
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
+import trio
 from playwright.sync_api import expect, sync_playwright
 
+from respkv.cli.console.sampler import Sampler
 from respkv.cli.console.slow_commands import RETRY_S, SlowCommands
+from respkv.cli.console.web import Console
 from respkv.client.connection import Address, connect
 from tests.support.http_client import request
 from tests.support.supervisor import ask, supervised
@@ -224,3 +228,23 @@ def test_the_page_shows_regions_and_their_lag_and_cuts_and_heals_their_link(tmp_
         assert errors == []
         browser.close()
         assert up.stop() == 0
+
+
+def test_beyond_loopback_a_stranger_gets_not_even_the_metrics():
+    async def status_of(app, path, **headers):
+        sent, listed = [], [(name.replace("_", "-").encode(), text.encode()) for name, text in headers.items()]
+
+        async def send(message):
+            sent.append(message)
+
+        await app({"type": "http", "method": "GET", "path": path, "headers": listed, "query_string": b""}, None, send)
+        return sent[0]["status"]
+
+    def statuses(bind, **headers):
+        app = Console(Sampler(Address(HOST, 1)), "token", host=bind).app()
+        return [trio.run(partial(status_of, app, path, **headers)) for path in ("/ring", "/metrics")]
+
+    assert statuses("0.0.0.0", host="console:7000") == statuses("*", host="localhost") == [403, 403]
+    assert statuses("0.0.0.0", host="console:7000", x_console_token="token") == [200, 403]
+    assert statuses("127.0.0.2", host="127.0.0.2:7000") == [403, 200]
+    assert statuses("127.0.0.2", host="example.org") == [400, 400]

@@ -17,32 +17,15 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
 from respkv.cli.console.sampler import Sampler
-from respkv.cli.console.web import STOP_SIGNALS, metrics_of
+from respkv.cli.console.web import STOP_SIGNALS, listen, metrics_of
 from respkv.cli.output import EXIT_OK
 from respkv.client.connection import Address
-from respkv.config.founders import host_and_port
-from respkv.errors import RefusedError
 
 
 def run_metrics(address: Address, *, host: str, port: int) -> int:
     """Serve until a signal arrives, and return the exit code. The nodes may start later."""
-    try:
-        listener = _listen(host, port)
-    except OSError as error:
-        raise RefusedError(
-            f"cannot listen on {host_and_port(host, port)}: {str(error.strerror).partition(' (')[0]}"
-        ) from None
-    trio.run(_serve, Sampler(address), listener)
+    trio.run(_serve, Sampler(address), listen(host, port))
     return EXIT_OK
-
-
-def _listen(host: str, port: int) -> socket.socket:
-    """`*` stands for all addresses of IPv4, and of IPv6 if the machine has it."""
-    if host != "*":
-        return socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
-    if socket.has_dualstack_ipv6():
-        return socket.create_server(("", port), family=socket.AF_INET6, dualstack_ipv6=True)
-    return socket.create_server(("", port))
 
 
 async def _answer(sampler: Sampler, request: Request) -> Response:

@@ -2,16 +2,18 @@
 
 This is the HTTP server of the console. The page can stop and start nodes, so access to it is restricted.
 
-Rule 1: it listens on the loopback interface only, and answers only requests for a loopback name. Otherwise another site
-could read the answers, by letting its own name lead to this address (DNS rebinding).
-Rule 2: everything but the files of the page and the metrics needs the token, which is only in the address that the
-command prints. So neither other sites nor other users of the machine can change the cluster.
+Rule 1: everything but the files of the page needs the token, which is only in the address that the command prints. So
+neither other sites nor other users of the machine can read or change the cluster.
+Rule 2: on a loopback address, the metrics need no token. It then answers only requests for a loopback name. Otherwise
+another site could read them, by letting its own name lead to this address (DNS rebinding).
 """
 
 from __future__ import annotations
 
+import errno
 import secrets
 import signal
+import socket
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -37,12 +39,12 @@ from respkv.cli.console.history import separated
 from respkv.cli.console.sampler import FAILURES, Sampler
 from respkv.cli.console.top_keys import top_keys
 from respkv.cli.console.verdict import judge
-from respkv.cli.local_cluster import is_taken
 from respkv.cli.node_lists import in_shown_order
 from respkv.cli.output import EXIT_OK, addressed
 from respkv.cli.status_summary import summary
 from respkv.client.connection import LOOPBACK, Address, connect, explained, report_of
 from respkv.commands.cluster.reports import Node, Status
+from respkv.config.founders import host_and_port, is_wildcard
 from respkv.errors import RefusedError
 
 PAGE: Final = Path(__file__).parent / "page"
@@ -68,7 +70,9 @@ Answer = Callable[[Request], Awaitable[Any]]
 class Console:
     """The answers to requests."""
 
-    def __init__(self, sampler: Sampler, token: str) -> None:
+    def __init__(self, sampler: Sampler, token: str, *, host: str = LOOPBACK) -> None:
+        """`host` is the address on which it listens."""
+        self._host = host
         self._sampler = sampler
         self._token = token
         self._controls = Controls()
@@ -85,9 +89,13 @@ class Console:
             *(Route(path, partial(self._guarded, answer)) for path, answer in reads.items()),
             *(Route(path, partial(self._guarded, answer), methods=["POST"]) for path, answer in changes.items()),
         ]
+        names = [*NAMES, self._host] if self._is_local() else ["*"]
         return Starlette(
-            routes=routes, middleware=[Middleware(TrustedHostMiddleware, allowed_hosts=list(NAMES), www_redirect=False)]
+            routes=routes, middleware=[Middleware(TrustedHostMiddleware, allowed_hosts=names, www_redirect=False)]
         )
+
+    def _is_local(self) -> bool:
+        return self._host.startswith("127.") or self._host in NAMES
 
     async def _guarded(self, answer: Answer, request: Request) -> Response:
         """Check where a request comes from, and answer it as JSON."""
@@ -103,6 +111,8 @@ class Console:
         return Response(msgspec.json.encode(found), media_type="application/json", headers=HEADERS)
 
     async def metrics(self, request: Request) -> Response:
+        if not self._is_local():
+            return PlainTextResponse("With --bind, the console has no metrics: run `respkv metrics`.", 403, HEADERS)
         return metrics_of(self._sampler)
 
     async def data(self, request: Request) -> object:
@@ -221,28 +231,42 @@ async def _send_file(name: str, request: Request) -> Response:
     return FileResponse(PAGE / name, headers=HEADERS)
 
 
-def run_console(address: Address, *, port: int) -> int:
+def listen(host: str, port: int) -> socket.socket:
+    """`*` stands for all addresses of IPv4, and of IPv6 if the machine has it."""
+    try:
+        if host != "*":
+            return socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
+        if socket.has_dualstack_ipv6():
+            return socket.create_server(("", port), family=socket.AF_INET6, dualstack_ipv6=True)
+        return socket.create_server(("", port))
+    except OSError as error:
+        cause = str(error.strerror).partition(" (")[0]
+        advice = f". If port {port} is in use, choose another one with --listen" * (error.errno == errno.EADDRINUSE)
+        raise RefusedError(f"cannot listen on {host_and_port(host, port)}: {cause}{advice}") from None
+
+
+def run_console(address: Address, *, host: str, port: int) -> int:
     """Serve until a signal arrives, and return the exit code."""
-    if port and is_taken(port):
-        raise RefusedError(f"port {port} is in use; choose another one with --listen")
-    with explained(address), connect(address) as client:
-        report_of(client, Status, "STATUS")
-    trio.run(_serve, address, port)
+    with listen(host, port) as listener:
+        with explained(address), connect(address) as client:
+            report_of(client, Status, "STATUS")
+        trio.run(_serve, address, host, listener)
     return EXIT_OK
 
 
-async def _serve(address: Address, port: int) -> None:
+async def _serve(address: Address, host: str, listener: socket.socket) -> None:
     sampler, token = Sampler(address, reads_slowlog=True), secrets.token_urlsafe(TOKEN_BYTES)
+    place = host_and_port(LOOPBACK if is_wildcard(host) else host, listener.getsockname()[1])
     config = Config()
-    config.bind = [f"{LOOPBACK}:{port}"]
+    config.bind = [f"fd://{listener.detach()}"]
     config.loglevel = "WARNING"
     with trio.open_signal_receiver(*STOP_SIGNALS) as signals:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(sampler.run)
             nursery.start_soon(sampler.traffic.run, lambda: sampler.nodes)
-            (place,) = await nursery.start(serve, Console(sampler, token).app(), config)
+            await nursery.start(serve, Console(sampler, token, host=host).app(), config)
             print(
-                f"{place}/#{token}\n\nOpen this address in a browser. Ctrl-C ends the console; the nodes go on.",
+                f"http://{place}/#{token}\n\nOpen this address in a browser. Ctrl-C ends the console; the nodes go on.",
                 flush=True,
             )
             async for _ in signals:
