@@ -44,4 +44,4 @@ Foundations
 
 from __future__ import annotations
 
-__version__ = "0.10.0"
+__version__ = "0.11.0"

@@ -296,7 +296,7 @@ class LocalNode:
 
     def has_room(self) -> bool:
         """Return False while memory is over its limit and a freeze is under way. Its end lets records be unloaded."""
-        maxmemory = self.cluster.settings.maxmemory
+        maxmemory = self.cluster.settings.memory_budget
         return self.store.frozen is None or not 0 < maxmemory + maxmemory // OVERDRAFT_SHARE < self.store.used_bytes
 
     def wait_for_room(self, *, until: float = math.inf) -> Generator[Step, Any, None]:

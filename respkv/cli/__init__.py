@@ -2,6 +2,7 @@
 
 `entry`             the start of every process: hides passwords from `ps`, and runs a node or `app`
 `app`               the table of commands, and the options for reaching a node
+`image_arguments`   lets the container image take the arguments of the Redis image
 `server_arguments`  tells whether the arguments start a node
 `server_options`    has the options of redis-server that start no node
 `status`            shows the state of the cluster

@@ -17,10 +17,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from respkv.cli.image_arguments import IMAGE_VARIABLE, is_program, with_command
 from respkv.cli.server_arguments import INSTEAD_OF_SERVER, wants_server
 
 EXIT_REFUSED = 1
 
+_NEEDS_LINUX: Final = (
+    "respkv: a node needs Linux. On this system, run it in a container: build the image with "
+    "`docker build -t respkv -f conf/Dockerfile .`, and see docs/containers.md"
+)
 _BEFORE_PASSWORDS: Final = (
     r"(?<=\0)(?:-a|--pass|--requirepass|--cluster-secret(?:-previous)?|--tls-(?:client-)?key-file-pass)[\0= ]?"
 )
@@ -39,6 +44,11 @@ def main() -> int:
         return EXIT_REFUSED
     hide_passwords()
     arguments = sys.argv[1:]
+    # The nodes of `respkv up` must not inherit it.
+    if volume := os.environ.pop(IMAGE_VARIABLE, ""):
+        if arguments and is_program(arguments[0]):
+            os.execvp(arguments[0], arguments)
+        arguments = with_command(arguments, volume=volume)
     if arguments[:1] == ["server"] and not INSTEAD_OF_SERVER.isdisjoint(arguments[1:2]):
         from respkv.cli.server_options import run_option
 
@@ -48,6 +58,9 @@ def main() -> int:
 
         if (options := plain_options(arguments[1:], os.environ)) is not None:
             return run_probe(options)
+    if platform_problem := _platform_problem(arguments):
+        print(platform_problem, file=sys.stderr)
+        return EXIT_REFUSED
     from respkv.compilation import load_compiled
 
     if wants_server(arguments):
@@ -57,13 +70,19 @@ def main() -> int:
         with _collector_paused():
             from respkv.server.main import run_server
 
-        return run_server(arguments[1:])
+        return run_server(arguments[1:], image_volume=volume)
     if arguments[:1] in (["backup"], ["restore"], ["up"]):
         load_compiled()
     with _collector_paused():
         from respkv.cli.app import run_app
 
     return run_app(arguments)
+
+
+def _platform_problem(arguments: list[str]) -> str:
+    """Return why this system cannot run the nodes that the arguments ask for, or an empty string."""
+    runs_nodes = wants_server(arguments) or (arguments[:1] == ["up"] and "--help" not in arguments)
+    return _NEEDS_LINUX if runs_nodes and sys.platform != "linux" else ""
 
 
 @contextmanager

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 import shlex
 import signal
 import subprocess
@@ -32,6 +33,7 @@ from respkv.cli.up_options import CONSISTENCIES, apply_options, in_force, refuse
 from respkv.client.connection import LOOPBACK, connect
 from respkv.client.units import show_nodes
 from respkv.config.database_directives import CLUSTER_ENABLED, LINEARIZABLE, Databases
+from respkv.config.memory import NODES_VARIABLE
 from respkv.config.ports import SENTINEL, SHARD, STANDALONE
 from respkv.errors import RefusedError
 
@@ -153,6 +155,7 @@ class Supervisor:
 
     def run(self) -> int:
         """Start all nodes, and stop them when a signal arrives."""
+        os.environ[NODES_VARIABLE] = str(len(self._nodes))
         for number in processes.STOP_SIGNALS:
             signal.signal(number, self._count_signal)
         try:

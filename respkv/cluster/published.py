@@ -76,7 +76,8 @@ missing if there is no such work, or its size is unknown."""
 TLS_PORT = "tls_port"
 """The port for clients with TLS. 0: there is none, or it is the only one, which `MemberAddress` holds."""
 PORTS = "ports"
-"""The ports that have one mode, as it announces them (see `config.ports`). Missing if it has none."""
+"""The ports that have one mode, as it announces them, and its address for clients (see `config.ports`). Missing as long
+as it had neither."""
 MACHINE = "machine"
 """The name of its machine. Releases up to 0.6.0 publish none."""
 DISK = "disk"
@@ -111,8 +112,10 @@ UNFINISHED = "unfinished"
 """WORD,WORD,...: the changes that wait for another step. Those of its links are `secret`, `tls` and `renewal`. `hold`
 stands for `hold-format`. `dbN` and `shards=COUNT` are the linearizable databases and the shards that its file asks for
 and the ring lacks. `cross-slot` means that scripts of its clients have recently got -CROSSSLOT. `sender-stopped`
-means that its reports to the change streams fail, and `old-backlog` that they are late. Readers ignore words that they
-do not know. Missing as long as there never was one."""
+means that its reports to the change streams fail, and `old-backlog` that they are late. `over-cgroup` means that its
+bound on memory exceeds the limit of its cgroup. Readers ignore words that they do not know. Missing as long as there
+never was one."""
+OVER_CGROUP = "over-cgroup"
 SENDER_STOPPED = "sender-stopped"
 OLD_BACKLOG = "old-backlog"
 CROSS_SLOT = "cross-slot"

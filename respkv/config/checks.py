@@ -147,7 +147,8 @@ def _bind_problems(settings: Settings) -> Iterator[str]:
                 f"cluster-secret-previous none lets anybody join, and bind {address} is open to other machines: "
                 "finish the change of the secret first"
             )
-    if settings.cluster_nodes and not settings.cluster_announce_ip and is_wildcard(settings.bind[0]):
+    has_address = settings.cluster_announce_ip or settings.has_image_bind or not is_wildcard(settings.bind[0])
+    if settings.cluster_nodes and not has_address:
         yield f"bind {settings.bind[0]} is no address at which other nodes can reach this one: set cluster-announce-ip"
 
 

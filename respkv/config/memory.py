@@ -18,6 +18,14 @@ displace records, but only from half of `maxmemory`."""
 FIXED_BYTES: Final = 150 << 20
 """The interpreter and the code, RocksDB's write buffers and compactions, and the minimums of the limits below."""
 
+CGROUP_RATIO: Final = 0.9
+"""The rest of a cgroup's limit is left for the rows of the tables, and for the buffers of clients and peers."""
+ARCHIVE_BYTES: Final = 70 << 20
+"""The child process that uploads the archive."""
+DERIVED_BYTES_MIN: Final = 16 << 20
+NODES_VARIABLE: Final = "RESPKV_NODES_IN_CGROUP"
+"""With this environment variable, `respkv up` tells its nodes how many of them share one limit."""
+
 HOLD_SHARE: Final = 8
 HOLD_BYTES_MIN: Final = 4 << 20
 REFUSAL_SHARE: Final = 4
@@ -42,9 +50,30 @@ def resident_bytes_max(*, maxmemory: int, table_cache_size: int, rows_count: int
 def resident_bytes_max_of(settings: Settings, rows_count: int) -> int:
     """Return `resident_bytes_max` for a running node, given the number of rows in its tables."""
     return resident_bytes_max(
-        maxmemory=settings.maxmemory,
+        maxmemory=settings.memory_budget,
         table_cache_size=settings.table_cache_size,
         rows_count=rows_count,
+    )
+
+
+def derive_limit(settings: Settings, *, cgroup_bytes: int) -> None:
+    """Note the limit of the process's cgroup, and the largest `maxmemory` whose bound fits into it. 0 is no limit."""
+    fixed_bytes = FIXED_BYTES + settings.table_cache_size + (ARCHIVE_BYTES if settings.archive_url else 0)
+    fitting_bytes = int((CGROUP_RATIO * cgroup_bytes - fixed_bytes) / RESIDENT_FACTOR) >> 20 << 20
+    settings.cgroup_bytes = cgroup_bytes
+    settings.derived_maxmemory = max(fitting_bytes, DERIVED_BYTES_MIN) if cgroup_bytes else 0
+
+
+def cgroup_problem(settings: Settings, rows_count: int) -> str:
+    """Return a warning if the process may outgrow the limit of its cgroup, or an empty string."""
+    bound_bytes = resident_bytes_max_of(settings, rows_count)
+    if not 0 < settings.cgroup_bytes < bound_bytes:
+        return ""
+    can_lower = settings.maxmemory > settings.derived_maxmemory > DERIVED_BYTES_MIN
+    return (
+        f"the process may take {bound_bytes >> 20} MB, but the memory limit of its cgroup is "
+        f"{settings.cgroup_bytes >> 20} MB, so the kernel may kill it. Raise that limit"
+        + (f", or lower maxmemory to {settings.derived_maxmemory >> 20}mb" if can_lower else "")
     )
 
 

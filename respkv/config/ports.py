@@ -1,7 +1,8 @@
-"""The ports on which a node acts as only one kind of Redis server: their directives, and their form in gossip."""
+"""The ports that have one mode, and the address that only clients get: their directives, and their form in gossip."""
 
 from __future__ import annotations
 
+import ipaddress
 import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple
@@ -13,6 +14,8 @@ STANDALONE: Final = "standalone"
 SENTINEL: Final = "sentinel"
 SHARD: Final = "shard"
 """The kinds of ports. The directive of each is KIND-port."""
+_CLIENTS: Final = "clients="
+_CLIENT_ADDRESS: Final = re.compile(rf"{_CLIENTS}([0-9.]*)/([0-9a-fA-F:.]*)/([0-9]{{1,5}})/([0-9]{{1,5}})")
 
 
 class Port(NamedTuple):
@@ -37,6 +40,40 @@ class PortDirective(Directive[Port]):
 
     def words(self, value: Port) -> list[str]:
         return [str(value.number), "tls"] if value.has_tls else [str(value.number)]
+
+
+class ClientAddress(NamedTuple):
+    """What a node announces only to clients. Each field is empty or 0 unless it differs from what nodes use."""
+
+    ipv4: str = ""
+    ipv6: str = ""
+    port: int = 0
+    tls_port: int = 0
+
+
+def encode_client_address(address: ClientAddress) -> str:
+    """Return a further part for the text of `encode_ports`, which releases up to 0.10.0 skip."""
+    return f"{_CLIENTS}{'/'.join(map(str, address))}" if any(address) else ""
+
+
+def decode_client_address(text: object) -> ClientAddress:
+    found = _CLIENT_ADDRESS.search(text) if isinstance(text, str) else None
+    return ClientAddress(found[1], found[2], int(found[3]), int(found[4])) if found else ClientAddress()
+
+
+def ipv4_problem(text: str) -> str:
+    return "Invalid IPv4 address" if text and _ip_version(text) != 4 else ""
+
+
+def ipv6_problem(text: str) -> str:
+    return "Invalid IPv6 address" if text and _ip_version(text) != 6 else ""
+
+
+def _ip_version(text: str) -> int:
+    try:
+        return 0 if "%" in text else ipaddress.ip_address(text).version
+    except ValueError:
+        return 0
 
 
 def encode_ports(ports: Mapping[str, Port]) -> str:

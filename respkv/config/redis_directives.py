@@ -24,6 +24,8 @@ from respkv.config.directive import INT64_MAX, AnyDirective, Choice, Directive, 
 WORKING = (
     "acl-pubsub-default", "aclfile", "acllog-max-len", "appendfsync", "availability-zone", "bind",
     "client-output-buffer-limit", "client-query-buffer-limit", "cluster-announce-bus-port", "cluster-announce-ip",
+    "cluster-announce-client-ipv4", "cluster-announce-client-ipv6", "cluster-announce-client-port",
+    "cluster-announce-client-tls-port",
     "cluster-announce-port", "cluster-enabled", "cluster-port", "daemonize", "databases", "dbfilename", "dir",
     "enable-debug-command", "hide-user-data-from-log", "latency-monitor-threshold", "latency-tracking",
     "latency-tracking-info-percentiles", "lfu-decay-time", "lfu-log-factor", "logfile", "loglevel", "lua-time-limit",
@@ -269,8 +271,8 @@ class Only:
         return "" if text.lower() in map(str.lower, self.values) else self.reason
 
 
-_ONE_ADDRESS = "a node announces one address to clients and nodes: set cluster-announce-ip, which may be a host name"
-_ONE_PORT = "a node announces one port to clients: set cluster-announce-port"
+_ONE_ADDRESS = "a node announces no separate host name: set cluster-announce-ip, which may be one"
+_ONE_PORT = "set cluster-announce-client-tls-port, or cluster-announce-port if port is 0"
 _LOG_FORMAT = "the log has the classic format of Redis: convert it where it is collected, or use syslog-enabled"
 _SLOWLOG = "an entry of SLOWLOG holds 32 arguments of 128 bytes: use MONITOR to see whole commands"
 
@@ -323,14 +325,10 @@ class Unsupported:
     )
     rdma_port = Integer("0", maximum=65535, caveat=Only(("0",), "there is no RDMA: use port or tls-port"))
     cluster_announce_hostname = Text("", caveat=Only(("",), _ONE_ADDRESS))
-    cluster_announce_client_ipv4 = Text("", caveat=Only(("",), _ONE_ADDRESS))
-    cluster_announce_client_ipv6 = Text("", caveat=Only(("",), _ONE_ADDRESS))
     cluster_preferred_endpoint_type = Choice(
         "ip", choices=("ip", "hostname", "unknown-endpoint"), caveat=Only(("ip",), _ONE_ADDRESS)
     )
     cluster_announce_tls_port = Integer("0", maximum=65535, caveat=Only(("0",), _ONE_PORT))
-    cluster_announce_client_port = Integer("0", maximum=65535, caveat=Only(("0",), _ONE_PORT))
-    cluster_announce_client_tls_port = Integer("0", maximum=65535, caveat=Only(("0",), _ONE_PORT))
     oom_score_adj = Choice(
         "no",
         choices=("no", "yes", "relative", "absolute"),

@@ -15,7 +15,7 @@ from respkv.config.directive import AnyDirective, PerDatabase
 from respkv.config.directives import ACCEPTED, STORED, AllGroups, lookup
 from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, is_loopback, is_wildcard, parse_founders
 from respkv.config.legacy import SupersededValues
-from respkv.config.ports import SENTINEL, SHARD, STANDALONE, Port
+from respkv.config.ports import SENTINEL, SHARD, STANDALONE, ClientAddress, Port
 from respkv.errors import ConfigurationError
 
 T = TypeVar("T")
@@ -23,17 +23,24 @@ T = TypeVar("T")
 CLIENTS_BYTES_MIN = 128 << 10
 """The least that a percentage in `maxmemory-clients` means, as in Redis."""
 _GLOB_CHARACTERS = frozenset(b"*?[")
+LOOPBACK = "127.0.0.1"
 _DEFAULTS = {each.attribute: each.parse([each.default], current=None) for each in STORED}
 
 
 class Settings(SupersededValues, AllGroups):  # The groups tell the type checker which attributes there are.
     """What is set on this node. Changes go through `changes`, which checks them first."""
 
-    __slots__ = tuple(_DEFAULTS)
+    __slots__ = (*_DEFAULTS, "cgroup_bytes", "derived_maxmemory", "has_image_bind", "is_in_image")
 
     def __init__(self) -> None:
         for attribute, value in _DEFAULTS.items():
             setattr(self, attribute, value)
+        self.cgroup_bytes = 0
+        """The memory at which the kernel ends this process, or 0. It is no directive."""
+        self.derived_maxmemory = 0
+        """What `memory.derive_limit` makes of that."""
+        self.is_in_image = self.has_image_bind = False
+        """Whether the node runs in the container image, and whether that has chosen `bind` (see `server.image`)."""
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Settings) and all(
@@ -101,6 +108,11 @@ class Settings(SupersededValues, AllGroups):  # The groups tell the type checker
         return [founder for item in self.cluster_nodes for founder in parse_founders(item)]
 
     @property
+    def memory_budget(self) -> int:
+        """The size at which records leave memory, or 0. Only `maxmemory` itself also evicts keys and refuses writes."""
+        return self.maxmemory or self.derived_maxmemory
+
+    @property
     def clients_bytes_max(self) -> int:
         """`maxmemory-clients` in bytes. 0 is no limit."""
         if self.maxmemory_clients >= 0:
@@ -132,6 +144,14 @@ class Settings(SupersededValues, AllGroups):  # The groups tell the type checker
             SHARD: self.cluster_announce_shard_port,
         }
         return {kind: Port(announced[kind] or port.number, port.has_tls) for kind, port in self.mode_ports().items()}
+
+    def client_address(self) -> ClientAddress:
+        return ClientAddress(
+            self.cluster_announce_client_ipv4,
+            self.cluster_announce_client_ipv6,
+            self.cluster_announce_client_port,
+            self.cluster_announce_client_tls_port,
+        )
 
     def tls_ports(self) -> dict[str, int]:
         """Return all ports for clients with TLS, by the names of their directives."""
@@ -175,6 +195,8 @@ class Settings(SupersededValues, AllGroups):  # The groups tell the type checker
 
         If it is a loopback address, `cluster-nodes` may show that the nodes use another one.
         """
+        if self.has_image_bind:
+            return LOOPBACK
         hosts = [address.removeprefix("-") for address in self.bind]
         if not is_loopback(hosts[0]):
             return hosts[0]

@@ -25,8 +25,12 @@ FIRST_RELEASES: Final = {
         sigterm-waits-for-peers transactions-in-any-order""",
     "0.8.0": "edit-quorum hold-format",
     "0.9.0": "change-stream-database change-stream-size dbN-change-stream dbN-pipeline-order",
+    "0.11.0": """
+        cluster-announce-client-ipv4 cluster-announce-client-ipv6 cluster-announce-client-port
+        cluster-announce-client-scope cluster-announce-client-tls-port""",
 }
-"""The directives that each release after 0.3.0 has added. `tests/upgrades/test_going_back.py` checks this table."""
+"""The directives that each release after 0.3.0 has added, or has begun to accept with other values than their default.
+`tests/upgrades/test_going_back.py` checks this table."""
 
 
 def condition_for(name: str, *, oldest_release: str) -> str:

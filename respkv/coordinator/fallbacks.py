@@ -98,7 +98,7 @@ class Fallbacks:
         """
         if owner == self._me:
             return False
-        taken = self._hints.add(owner, pairs, self._turn.now)
+        taken = self._hints.add(owner, pairs, self._turn.now, is_fallback=self._me not in batch.route.stored_set)
         is_whole = len(taken) == len(pairs)
         batch.hinted += len(taken) >> 1
         self._store_hinted(owner, taken, then if is_whole else _ignore)

@@ -278,10 +278,11 @@ class Replica:
             return
         late = [] if is_repair else self.late(sent)
         left, pairs = _without(sent, late)
-        kept = [self._hints.add(owner, pairs, self._turn.now) for owner in owners]
+        is_fallback = not all(self.holds[store.partition(key)] for key in pairs[::2])
+        kept = [self._hints.add(owner, pairs, self._turn.now, is_fallback=is_fallback) for owner in owners]
         log += [(LOG_HINTS, _encode([owner, taken])) for owner, taken in zip(owners, kept, strict=True) if taken]
         fit = bool(owners) and all(len(taken) == len(pairs) for taken in kept)
-        if not fit and not all(self.holds[store.partition(key)] for key in pairs[::2]):
+        if is_fallback and not fit:
             # Records without a hint are not stored: they would never be handed back.
             for taken in kept:
                 store.merge_pairs(taken)

@@ -34,6 +34,12 @@ class DiskFigures(Protocol):
     def tables(self) -> Mapping[str, int]: ...
 
 
+class Neighbours(Protocol):
+    """The clients on the node's own networks."""
+
+    def has(self, host: str, *, local_host: str) -> bool: ...
+
+
 class Certificate(Protocol):
     """One certificate. It expires at a time in unix seconds."""
 
@@ -94,6 +100,7 @@ class ProcessFacts:
     version: str = ""
     python_version: str = ""
     os: str = ""
+    neighbours: Neighbours | None = None
     machine: str = ""
     """The default of `machine-name`."""
     supervisor: str = "no"

@@ -6,6 +6,10 @@
 `supervision`   goes into the background, writes the pid file, and reports to systemd.
 `start`         reads the directory of a node and writes what `node.startup` decides.
 `machine`       finds the default name of the machine.
+`kernel`        makes the system calls that emulators and sandboxes may lack.
+`cgroups`       finds the memory limit of the container or the systemd unit.
+`image`         has the defaults, the user and the health check of a node in the container image.
+`neighbours`    tells the clients on the node's own networks from those behind a gateway.
 `open_files`    divides the limit on open files among clients, peers, the tables and the log.
 `crashes`       remembers the bugs that have stopped the node.
 `reactor`       runs the turns of the node.

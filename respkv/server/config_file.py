@@ -5,6 +5,7 @@ from __future__ import annotations
 import codecs
 import errno
 import glob
+import io
 import os
 import sys
 from collections.abc import Iterable
@@ -15,6 +16,14 @@ from respkv.config.includes import STANDARD_INPUT, TEXT_BYTES_MAX
 
 if TYPE_CHECKING:
     from respkv.config.settings import Settings
+
+_KEPT: dict[Path, int] = {}
+"""The descriptors from `keep_open`."""
+
+
+def keep_open(path: str) -> None:
+    """Keep a configuration file readable after the process has given up root."""
+    _KEPT[Path(path).resolve()] = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
 
 
 def read_files(path: str) -> Iterable[tuple[str, str]]:
@@ -61,8 +70,13 @@ class ConfigFile:
 
     def read(self) -> str:
         """Return the text of the file. Raises OSError."""
-        with self.path.open("rb") as file:
-            return _text_in(file)
+        try:
+            with self.path.open("rb") as file:
+                return _text_in(file)
+        except PermissionError:
+            if (kept := _KEPT.get(self.path.resolve())) is None:
+                raise
+            return _text_in(io.BytesIO(os.pread(kept, TEXT_BYTES_MAX + 1, 0)))
 
     def replace(self, text: str) -> None:
         """Replace the file. After an OSError the old file is unchanged."""

@@ -13,6 +13,7 @@ import trio
 from respkv.config.memory import resident_bytes_max_of
 from respkv.engine.process_facts import ProcessFacts
 from respkv.node.upkeep.persistence import FULL
+from respkv.server.kernel import PAGE_BYTES, resident_bytes
 from respkv.server.reactor import Reactor
 from respkv.storage.disk.directory import set_aside_bytes
 
@@ -28,9 +29,7 @@ TRIM_REST = 200
 """Other threads cannot allocate during a trim. So the next one waits this many times as long as the last took ..."""
 TRIM_FREED_BYTES = 32 << 20
 """... or until the data in memory has shrunk by this much."""
-_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
-_SYSTEM_BYTES = os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES
-STATM = Path("/proc/self/statm")
+SYSTEM_BYTES = os.sysconf("SC_PHYS_PAGES") * PAGE_BYTES
 
 
 async def keep_house(reactor: Reactor) -> None:
@@ -98,16 +97,9 @@ async def trim_heap(reactor: Reactor) -> None:
             rest_until = began + TRIM_REST * (trio.current_time() - began)
 
 
-def resident_bytes() -> int:
-    """Return the memory that this process takes now, or its peak where the system does not tell."""
-    if STATM.exists():
-        return int(STATM.read_text().split()[1]) * _PAGE_BYTES
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
-
-
 def measure_process(facts: ProcessFacts) -> None:
     """Note the memory and processor time of this process, and the memory of the machine."""
     usage = resource.getrusage(resource.RUSAGE_SELF)
     facts.used_cpu_user, facts.used_cpu_sys = usage.ru_utime, usage.ru_stime
     facts.rss_peak_bytes, facts.rss_bytes = usage.ru_maxrss * 1024, resident_bytes()
-    facts.total_system_memory = _SYSTEM_BYTES
+    facts.total_system_memory = SYSTEM_BYTES

@@ -179,6 +179,8 @@ class Scenario:
     machines: tuple[str, ...] = ()
     """The `machine-name` of each node. Without one, it publishes none."""
     memtable_bytes: int = 1 << 26
+    derives_limit: bool = False
+    """Whether the nodes get their `maxmemory` as a limit that they have derived from a cgroup."""
     flushes: bool = False
     rules: tuple[tuple[int, int], ...] = ()
     """Pairs of R and W that clients choose from with CONFIG SET during the load."""
@@ -248,6 +250,8 @@ class Scenario:
         # The directive does not allow a value this small, but a few seconds of load must fill several memtables.
         settings.memtable_size = self.memtable_bytes
         settings.ring_size = self.ring_size
+        if self.derives_limit:
+            settings.derived_maxmemory, settings.maxmemory = settings.maxmemory, 0
         return settings
 
     def _cache_directives(self) -> dict[str, str]:
@@ -362,7 +366,8 @@ class Scenario:
     @property
     def may_lack_memory(self) -> bool:
         """Whether `maxmemory` is so low that large collections or indexes fill it, and writes are refused."""
-        return Feature.MAXMEMORY in self.features if self.features else "maxmemory" in self.directives
+        is_low = Feature.MAXMEMORY in self.features if self.features else "maxmemory" in self.directives
+        return is_low and not self.derives_limit
 
     @property
     def expects_no_errors(self) -> bool:

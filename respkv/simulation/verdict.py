@@ -6,7 +6,7 @@ import random
 import traceback
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import msgspec
 
@@ -50,6 +50,8 @@ FORGETTING_S = 20.0
 EXCHANGES_INTERVALS = 3
 EXCHANGES_S = 15.0
 """Extra time for pairs of nodes of which one was busy or briefly out of reach."""
+DERIVING_SEEDS = 5
+"""In one of this many seeds of any kind, `maxmemory` becomes a limit that is derived from a cgroup."""
 VIOLATIONS_MAX = 12
 CHECKS = (
     copies.check_replicas,
@@ -98,6 +100,8 @@ class Verdict:
 
 
 def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
+    if scenario.seed % DERIVING_SEEDS == DERIVING_SEEDS - 1 and not scenario.actions:
+        scenario = replace(scenario, derives_limit=True)
     with drawn_sizes(scenario):
         return _judge(scenario, keep_trace=keep_trace)
 

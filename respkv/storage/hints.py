@@ -51,6 +51,7 @@ class HintBook:
         self.memory_bytes = 0
         """The memory that the hints use. Their records are not included, because records can be unloaded."""
         self._memory_bytes_max = 0
+        self._limits_fallbacks = True
         self.closed: AbstractSet[NodeId] = frozenset()
         """Owners that have been down for longer than `max-hint-window`. They get no more hints."""
         self._refused: set[NodeId] = set()
@@ -66,8 +67,12 @@ class HintBook:
         self._first_deliveries: dict[tuple[NodeId, bytes], int] = {}
         """For each hint, the first delivery that began after the last write that its owner missed."""
 
-    def limit(self, bytes_max: int, *, memory_bytes_max: int = 0) -> None:
-        """Follow a change of `max-hints-size` or `maxmemory`. 0 means no limit. Hints that exist stay."""
+    def limit(self, bytes_max: int, *, memory_bytes_max: int = 0, limits_fallbacks: bool = True) -> None:
+        """Follow a change of `max-hints-size` or `maxmemory`. 0 means no limit. Hints that exist stay.
+
+        Without `limits_fallbacks`, `memory_bytes_max` spares the hints that a write needs for its quorum.
+        """
+        self._limits_fallbacks = limits_fallbacks
         self._bytes_max, self._memory_bytes_max = bytes_max, memory_bytes_max
 
     def close(self, owners: AbstractSet[NodeId]) -> None:
@@ -75,7 +80,14 @@ class HintBook:
         self.closed = owners
 
     def add(
-        self, owner: NodeId, pairs: Sequence[bytes], now: float, *, replaces: bool = False, is_far: bool = False
+        self,
+        owner: NodeId,
+        pairs: Sequence[bytes],
+        now: float,
+        *,
+        replaces: bool = False,
+        is_far: bool = False,
+        is_fallback: bool = False,
     ) -> list[bytes]:
         """Add hints for [key, record, ...]. Returns the pairs that were not refused.
 
@@ -89,6 +101,8 @@ class HintBook:
         taken: list[bytes] = []
         ratio = FAR_RATIO if is_far else 1
         bytes_max, memory_bytes_max = self._bytes_max * ratio, self._memory_bytes_max * ratio
+        if is_fallback and not self._limits_fallbacks:
+            memory_bytes_max = 0
         items = iter(pairs)
         for key, record in zip(items, items, strict=True):
             cost = len(key) + len(record) + ROW_OVERHEAD_BYTES
@@ -206,7 +220,7 @@ class HintBook:
             for (owner, key), held in changed.items()
         )
 
-    # --- When the node starts: first the log, then the tables.
+    # --- When the node starts: first the tables, then the log.
 
     def replay_add(self, owner: NodeId, keys: Iterable[bytes], now: float) -> None:
         for key in keys:
@@ -220,7 +234,6 @@ class HintBook:
             self._changed[owner, key] = False
 
     def read_row(self, row_key: bytes, now: float) -> None:
-        """Load a hint from the tables, unless the replayed log has already added or dropped it."""
+        """Load a hint from the tables."""
         owner, key = row_key[:OWNER_BYTES].hex(), row_key[OWNER_BYTES:]
-        if (owner, key) not in self._changed:
-            self._put(owner, key, len(key) + ROW_OVERHEAD_BYTES, now)
+        self._put(owner, key, len(key) + ROW_OVERHEAD_BYTES, now)

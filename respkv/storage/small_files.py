@@ -26,6 +26,20 @@ OUTDATED_COPY: Final = b"outdated"
 LOSSES_NAME: Final = "losses"
 """Damage that a start found outside of the log, one line each. The first start that continues despite the damage
 deletes the file."""
+MARKER_NAMES: Final = frozenset({COMPLETE_NAME, LOG_BEGUN_NAME})
+"""Only their existence matters, so damage to their content is harmless."""
+DISPENSABLE_NAMES: Final = frozenset(
+    {FORMAT_NAME, INODE_NAME, "addresses", "last-start", "node-id"}
+    | {"cleanup-size", "dead-keys", "moved-partitions", "rebuilt-partitions", "scripts"}
+    | {"crashes", "damages", "snapshot"}
+)
+"""A node that lacks one of these still has all its data and votes. It finds the content elsewhere (first line), repeats
+some work (second line), or reports less (third line). Damage to any other file counts as lost data."""
+
+
+def failed_checksum(name: str) -> str:
+    """Return the line in `losses` about a damaged small file."""
+    return f"state/{name} fails its checksum"
 
 
 def encode_format(number: int) -> bytes:

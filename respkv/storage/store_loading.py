@@ -121,9 +121,6 @@ def warm(store: Store, partition: int, key: bytes, record: bytes, *, memory_byte
 def warm_divided(store: Store, partition: int, key: bytes, collection: Collection) -> None:
     """Count and keep a large collection when the node starts."""
     collection.flush(store.flush_stamps[partition])
-    if key in store.partitions[partition]:
-        # The replayed log has further changes of this key.
-        collection.merge(store.open(partition, key))
     store.update(partition, key, collection)
 
 

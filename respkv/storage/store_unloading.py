@@ -24,6 +24,16 @@ def unload(store: Store, memory_bytes_max: int, *, keep: Container[bytes], parti
     return unloaded
 
 
+def unload_all(store: Store) -> None:
+    """Free all that the tables have, at once. That takes long, so it is only for a node that is starting."""
+    for partition, records in enumerate(store.partitions):
+        unload_keys(store, partition, list(records), keep=(), count_max=len(records))
+    while store.residency.surplus_absent_count():
+        drop_absent(store, keep=())
+    store.elements.cache.unload(store.elements.cache.used_bytes)
+    store.garbage.clear()
+
+
 def prepare_unloading(store: Store, partitions_max: int = 8) -> bool:
     """Add empty entries for the deleted keys of some partitions. Returns whether records may leave memory now.
 

@@ -18,7 +18,8 @@ def test_three_nodes_found_the_cluster_and_others_join(name: str, node: str) -> 
     lines = [line.strip() for line in (CONF / name).read_text().splitlines()]
     first = next(at for at, line in enumerate(lines) if line.startswith("bind *"))
     shared = "\n".join(lines[first : lines.index("include /etc/respkv/secret.conf") + 1])
-    texts = {"/etc/respkv/respkv.conf": shared, "/etc/respkv/secret.conf": "cluster-secret 0123456789abcdef"}
+    texts = {"/etc/respkv/respkv.conf": shared.replace("${RESPKV_IP:-127.0.0.1}", "127.0.0.1")}
+    texts |= {"/etc/respkv/secret.conf": "cluster-secret 0123456789abcdef", "/etc/respkv/node*.conf": ""}
     founders = set()
     for number in range(5):
         arguments = ["/etc/respkv/respkv.conf", "--cluster-announce-ip", node.format(number)]

@@ -89,7 +89,7 @@ USERS = {"default": b"off"}
 
 
 def build(startup: Startup, files: dict[str, bytes], *, listed: list[MemberAddress]) -> Node:
-    restoration = startup.restore([], now=0.0, connect=lambda _: None)
+    restoration = startup.restore([], now=0.0, connect=lambda each: each.connect(DictTables()))
     restoration.read_tables(DictTables())
     return startup.build_node(
         restoration, files=files, damages=[], listed=listed, rng=random.Random(1), now=0.0, wall_ms=1

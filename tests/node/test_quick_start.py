@@ -24,6 +24,7 @@ def record(stamp):
 def start(keys=KEYS, log=(), *, newest=50, rows_max=100, maxmemory=0):
     tables = DictTables([(LAYOUT.partition(key), key, record(40)) for key in keys], newest=newest)
     restored = Restoration(ring_size=RING_SIZE, flush_stamps={}, hints_bytes_max=0, memory_bytes_max=maxmemory, now=0.0)
+    restored.connect(tables)
     restored.replay([(kind, msgspec.msgpack.encode(words), 1) for kind, words in log])
     restored.read_tables(tables, rows_max=rows_max)
     return restored, tables

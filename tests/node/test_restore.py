@@ -46,8 +46,10 @@ class Start:
             now=0.0,
         )
         self.store, self.hints, self.clock = self.restored.store, self.restored.hints, self.restored.clock
+        self.tables = DictTables(rows or [])
+        self.restored.connect(self.tables, write=self.tables.write)
         self.restored.replay((kind, body, index + 1) for index, (kind, body) in enumerate(log))
-        self.restored.read_tables(DictTables(rows or []))
+        self.restored.read_tables(self.tables)
         self.logged = self.restored.owe_tail(me=ME, replicas=lambda partition: [ME, A, B])
 
     def owed(self) -> dict[str, set[bytes]]:
@@ -205,3 +207,29 @@ MALFORMED = {
 def test_malformed_body_with_a_valid_checksum_is_damage(entry: Entry) -> None:
     with pytest.raises(DamageError, match=f"log record of kind {entry[0]} before position 2: "):
         Start([writes(b"b", record(1)), entry])
+
+
+@given(st.lists(st.tuples(st.integers(0, 30), st.integers(0, 99)), max_size=80), st.integers(1, 4000))
+def test_a_log_that_exceeds_memory_gives_the_same_records_also_after_a_crash(changes, memory_bytes_max):
+    """Stamp 0 stands for the purge of a key."""
+    keys = [b"k%d" % number for number in range(31)]
+    log = [writes(keys[at], record(stamp)) if stamp else keys_dropped(keys[at]) for at, stamp in changes]
+    rows = [row(key, record(50)) for key in keys[::2]]
+    expected, start = Start(log, rows), Start(log, rows, memory_bytes_max=memory_bytes_max)
+    for each in start, Start(log, list(start.tables.rows(0, HINTS_PARTITION)), memory_bytes_max=memory_bytes_max):
+        for key in keys:
+            partition = each.store.partition(key)
+            held = each.store.records(partition).get(key, each.tables.get_row(partition, key))
+            assert (held or b"") == expected.store.get(key)
+        assert each.store.keys_count() == expected.store.keys_count()
+        assert all(each.owed()[owner] >= owed for owner, owed in expected.owed().items())
+
+
+@pytest.mark.parametrize("is_in_log", [True, False], ids=["long values", "deletions of long rows"])
+def test_a_replay_stays_within_memory(is_in_log, monkeypatch):
+    keys, value, sizes, put = [b"k%d" % number for number in range(300)], bytes(10_000), [], Store._put
+    monkeypatch.setattr(Store, "_put", lambda store, *rest: (put(store, *rest), sizes.append(store.used_bytes)))
+    log = [writes(key, record(5, value) if is_in_log else record(1)) for key in keys]
+    log += [writes(key + b"x", record(1)) for key in keys]
+    Start(log, [] if is_in_log else [row(key, record(3, value)) for key in keys], memory_bytes_max=100_000)
+    assert 50_000 < max(sizes) < 115_000

@@ -569,7 +569,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "unloaded key counted twice": startup_scan.test_keys_that_pass_through_memory_during_the_survey_are_counted_once,
     "newest stamp not read": startup_scan.test_a_write_replaces_an_unread_row_after_a_power_cut_and_with_a_slow_clock,
     # Large collections that leave memory.
-    "start merges the log before the root": paged.test_a_start_reads_only_the_sections_that_the_log_changes,
+    "start merges the log without the rows": paged.test_a_start_reads_only_the_sections_that_the_log_changes,
     "undone change is not stored": paged.test_sections_that_an_undone_command_has_copied_can_leave_memory,
     "roots written before old entries": paged.test_a_crash_after_any_row_of_two_freezes_leaves_no_orphan,
     "page deleted before its units": paged.test_a_crash_after_any_row_of_a_deletion_leaves_no_orphan,

@@ -25,8 +25,10 @@ def restored(log: list[list[bytes]], table: Table, *, memory_bytes_max: int = 0)
     restoration = Restoration(
         ring_size=16, flush_stamps={}, hints_bytes_max=1 << 20, memory_bytes_max=memory_bytes_max, now=0.0
     )
+    tables = DictTables((*place, record) for place, record in table.items())
+    restoration.connect(tables)
     restoration.replay([(LOG_WRITES, writes(*pairs)[1], number) for number, pairs in enumerate(log)])
-    restoration.read_tables(DictTables((*place, record) for place, record in table.items()))
+    restoration.read_tables(tables)
     return restoration.store
 
 

@@ -12,12 +12,12 @@ from contextlib import contextmanager
 import pytest
 
 from tests.support.chart import all_defaults, only
-from tests.upgrades.releases import FORMAT_8, FORMAT_9, RELEASE_0_8
+from tests.upgrades.releases import FORMAT_8, RELEASE_0_8, RELEASE_0_10
 from tools.chart import objects_in, render
 from tools.cluster.harness import ROOT, running_cluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
-earlier_releases = pytest.mark.parametrize("commit", [FORMAT_8, RELEASE_0_8, FORMAT_9])
+earlier_releases = pytest.mark.parametrize("commit", [FORMAT_8, RELEASE_0_8, RELEASE_0_10])
 
 
 @contextmanager
@@ -68,7 +68,8 @@ def test_a_pinned_image_of_0_8_0_obeys_its_own_directives(release, tmp_path):
 @earlier_releases
 def test_a_service_of_the_compose_file_starts(release, commit, tmp_path):
     text = (ROOT / "conf" / "compose.yaml").read_text()
-    (conf,) = re.findall(r"content: \|\n((?: {6}.*\n)+)", text)
+    (conf,) = re.findall(r"x-conf: &conf \|\n((?:  .*\n)+)", text)
+    (tmp_path / "node.conf").write_text(re.findall(r'node1: { content: "(.*)"', text)[0])
     arguments = re.findall(r"command: (server .*)", text)[0].split()
     with running_container(release(commit), tmp_path, conf=conf, arguments=arguments) as node:
         assert node.ask("CONFIG", "GET", "maxmemory") == [b"maxmemory", b"%d" % (1 << 30)]

@@ -27,8 +27,9 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 LISTING = """
 import json, respkv
 from respkv.config.command_names import KNOWN_COMMANDS
-from respkv.config.directives import ACCEPTED
-print(json.dumps([respkv.__version__, list(ACCEPTED), list(KNOWN_COMMANDS)]))
+from respkv.config.directives import ACCEPTED, BY_NAME
+usable = [name for name in ACCEPTED if name in BY_NAME or "announce-client" not in name]
+print(json.dumps([respkv.__version__, usable, list(KNOWN_COMMANDS)]))
 """
 OLD = [pytest.param(getattr(releases, f"FORMAT_{number}"), marks=pytest.mark.release) for number in range(4, 8)]
 

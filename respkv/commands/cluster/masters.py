@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 
 from respkv.cluster.members import MemberView
 from respkv.cluster.published import PORTS, REFUSES
-from respkv.commands.cluster.members import members_by_id, port_of, uses_tls
+from respkv.commands.cluster.members import client_host, client_port, members_by_id
 from respkv.commands.shared.ports import offered_ports, stand_in
 from respkv.config.founders import is_unix_address, is_wildcard
 from respkv.config.ports import SENTINEL, STANDALONE, decode_ports
@@ -87,7 +87,9 @@ def followers(context: Context, client: Client | None) -> list[Address]:
     members, ports = members_by_id(context), offered_ports(context, STANDALONE)
     others = [node for node in replicas_of(context, database, mode) if node != context.me]
     return [
-        Address(members[node].address.host, ports[node]) for node in others if node in context.coordinator.table.usable
+        Address(client_host(context, client, members[node]), ports[node])
+        for node in others
+        if node in context.coordinator.table.usable
     ]
 
 
@@ -136,12 +138,12 @@ def _routed_leader(context: Context, database: int) -> NodeId | None:
     return table.first_live[partition] if route.has_quorum() and route.primaries_up else None
 
 
-def address_for(client: Client, member: MemberView, settings: Settings, *, kind: str = STANDALONE) -> Address:
+def address_for(client: Client, member: MemberView, context: Context, *, kind: str = STANDALONE) -> Address:
     """Return the address at which a client reaches a node.
 
     A client of a sentinel port gets the port of this kind. Others get `port`, or `tls-port` if they use TLS.
     """
-    host = member.address.host
+    host = client_host(context, client, member)
     if is_wildcard(host):
         # Such a node has no peers, so the client is connected to it.
         loopback = "::1" if ":" in host else "127.0.0.1"
@@ -149,7 +151,7 @@ def address_for(client: Client, member: MemberView, settings: Settings, *, kind:
         host = loopback if is_unix_address(client.local_address) else used
     if client.mode.kind == SENTINEL and (port := decode_ports(member.application.get(PORTS)).get(kind)):
         return Address(host, port.number)
-    return Address(host, port_of(member, with_tls=uses_tls(client, settings)))
+    return Address(host, client_port(context, client, member))
 
 
 class MasterSwitches:
@@ -179,13 +181,13 @@ class MasterSwitches:
                 self._publish(name, old=latest, new=self._named[database])
 
     def _publish(self, name: str, *, old: MemberView, new: MemberView) -> None:
-        settings = self._context.settings
+        context = self._context
 
         def text_for(client: Subscriber) -> bytes:
             assert isinstance(client, Client)
             if client.mode is not self._mode:
                 return b""
-            words = (name, *address_for(client, old, settings), *address_for(client, new, settings))
+            words = (name, *address_for(client, old, context), *address_for(client, new, context))
             return " ".join(map(str, words)).encode("utf-8", "surrogateescape")
 
         self._context.messages.tell_each(SWITCH_CHANNEL, text_for)

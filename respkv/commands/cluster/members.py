@@ -16,12 +16,14 @@ from respkv.cluster.published import (
     MOVES,
     MOVES_SINCE,
     OVERVIEW,
+    PORTS,
     TLS_PORT,
     decode_progress,
 )
 from respkv.commands.cluster.reports import Change
 from respkv.commands.shared.ports import offered_ports
-from respkv.config.ports import SHARD
+from respkv.config.founders import is_loopback, is_unix_address
+from respkv.config.ports import SHARD, ClientAddress, decode_client_address
 from respkv.config.settings import Settings
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
@@ -99,15 +101,45 @@ def port_of(member: MemberView, *, with_tls: bool) -> int:
 
 
 def ports_for(request: Request, members: dict[NodeId, MemberView]) -> dict[NodeId, int]:
-    """Return the port of each node for clients like this one: with TLS if it is connected with TLS."""
+    """Return the port of each node for the command line: with TLS if this client is connected with TLS."""
     with_tls = uses_tls(request.client, request.context.settings)
     return {node: port_of(member, with_tls=with_tls) for node, member in members.items()}
+
+
+def _host_in(address: str) -> str:
+    return address.rpartition(":")[0].strip("[]")
+
+
+def _client_address(context: Context, client: Client | None, member: MemberView) -> ClientAddress:
+    """Return what a member announces only to clients, if this client is to get it."""
+    neighbours = context.facts.neighbours
+    if client is not None and neighbours is not None and context.settings.cluster_announce_client_scope == "external":
+        is_inside = is_unix_address(client.address)
+        if is_inside or neighbours.has(_host_in(client.address), local_host=_host_in(client.local_address)):
+            return ClientAddress()
+    return decode_client_address(member.application.get(PORTS))
+
+
+def client_host(context: Context, client: Client | None, member: MemberView) -> str:
+    """Return the address of a node for a client's own connections. It may stand for all addresses."""
+    announced, settings = _client_address(context, client, member), context.settings
+    local_address = "" if client is None or is_unix_address(client.local_address) else client.local_address
+    if host := announced.ipv6 if local_address.startswith("[") else announced.ipv4:
+        return host
+    # In the image, a lone node listens on all addresses, although it would tell other nodes its loopback address.
+    is_lone = settings.has_image_bind and not settings.cluster_announce_ip and context.cluster.members_count == 1
+    return "*" if is_lone and local_address and not is_loopback(_host_in(local_address)) else member.address.host
+
+
+def client_port(context: Context, client: Client | None, member: MemberView) -> int:
+    announced, with_tls = _client_address(context, client, member), uses_tls(client, context.settings)
+    return (announced.tls_port if with_tls else announced.port) or port_of(member, with_tls=with_tls)
 
 
 def map_ports(request: Request, members: dict[NodeId, MemberView]) -> dict[NodeId, int]:
     """Return the members that a client's slot map shows, each with its port."""
     if request.mode.kind != SHARD:
-        return ports_for(request, members)
+        return {node: client_port(request.context, request.client, each) for node, each in members.items()}
     ports = offered_ports(request.context, SHARD)
     return {node: ports[node] for node in members if node in ports}
 

@@ -23,7 +23,7 @@ from itertools import groupby
 from typing import TypeVar
 
 from respkv.cluster.members import MemberState, MemberView
-from respkv.commands.cluster.members import map_ports, near_members, state_name
+from respkv.commands.cluster.members import client_host, map_ports, near_members, state_name
 from respkv.commands.shared.ports import offered_ports, slot_masters
 from respkv.config.founders import is_wildcard
 from respkv.config.ports import SHARD
@@ -128,7 +128,9 @@ def cluster_nodes(request: Request) -> bytes:
         shown = "".join(f" {first}-{last}" if last > first else f" {first}" for first, last in slots[node])
         # The times of pings and pongs are 0, because they would differ from node to node.
         epoch = context.cluster.ring.epoch
-        lines.append(f"{node} {_host(member)}:{port}@{address.cluster_port} {flags} - 0 0 {epoch} {link}{shown}\n")
+        lines.append(
+            f"{node} {_host(request, member)}:{port}@{address.cluster_port} {flags} - 0 0 {epoch} {link}{shown}\n"
+        )
     return verbatim("".join(lines), request.resp)
 
 
@@ -145,8 +147,8 @@ def cluster_shards(request: Request) -> bytes:
         description: dict[str, object] = {
             "id": node,
             "port": port,
-            "ip": _host(member),
-            "endpoint": _host(member),
+            "ip": _host(request, member),
+            "endpoint": _host(request, member),
             "role": "master",
             "replication-offset": 0,
             "health": "fail" if is_down else "online",
@@ -168,18 +170,19 @@ def cluster_slots(request: Request) -> bytes:
     """Describes the ring to cluster clients range by range, each with the address to send its keys to."""
     context, resp = request.context, request.resp
     members = near_members(context)
-    places = [(node, _host(members[node]), port) for node, port in map_ports(request, members).items()]
+    places = [(node, _host(request, members[node]), port) for node, port in map_ports(request, members).items()]
     inputs = context.coordinator.table, places, slot_masters(context, request.mode)
     reply: bytes = context.cached(f"slots {resp} {request.mode.kind}", inputs, lambda: _encode_slots(request, places))
     return reply
 
 
-def _host(member: MemberView) -> str:
+def _host(request: Request, member: MemberView) -> str:
     """Return the address of a node for clients.
 
     If it only knows that it listens on all, they use the one by which they have found it.
     """
-    return "" if is_wildcard(member.address.host) else member.address.host
+    host = client_host(request.context, request.client, member)
+    return "" if is_wildcard(host) else host
 
 
 def _encode_slots(request: Request, places: list[tuple[NodeId, str, int]]) -> bytes:

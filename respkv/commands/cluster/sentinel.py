@@ -41,7 +41,7 @@ def get_master_address(request: Request) -> bytes:
     if as_text(request.words[2]) not in databases_by_name(request.context.settings):
         return null_array(request.resp)
     member = members_by_id(request.context)[_named_master(request)]
-    host, port = address_for(request.connection, member, request.context.settings)
+    host, port = address_for(request.connection, member, request.context)
     return encode([host, str(port)], request.resp)
 
 
@@ -71,11 +71,11 @@ def sentinel_replicas(request: Request) -> bytes:
     if master is None:
         return EMPTY_ARRAY
     members = members_by_id(context)
-    master_host, master_port = address_for(request.connection, members[master], context.settings)
+    master_host, master_port = address_for(request.connection, members[master], context)
     entries = []
     for node in _other_replicas(context, database, request.mode, master=master):
         is_up = node in context.coordinator.table.usable
-        host, port = address_for(request.connection, members[node], context.settings)
+        host, port = address_for(request.connection, members[node], context)
         flags = "slave" if is_up else "s_down,slave,disconnected"
         entries.append(
             _entry(request, members[node], name=host_and_port(host, port), flags=flags)
@@ -143,7 +143,7 @@ def sentinel_fields(context: Context, client: Client) -> dict[str, object]:
     for number, (name, database) in enumerate(names.items()):
         master = master_of(context, database, mode)
         named = master or guess_master(context, database, mode) or context.me
-        host, port = address_for(client, members[named], context.settings)
+        host, port = address_for(client, members[named], context)
         fields[f"master{number}"] = (
             f"name={name},status={'ok' if master else 'odown'},address={host}:{port},"
             f"slaves={len(_other_replicas(context, database, mode, master=named))},sentinels={sentinels_count}"
@@ -181,7 +181,7 @@ def _other_nodes(context: Context, mode: PortMode) -> list[MemberView]:
 def _entry(request: Request, member: MemberView, *, name: str, flags: str, kind: str = STANDALONE) -> dict[str, str]:
     """Gossip takes the place of Sentinel's PING and INFO."""
     context = request.context
-    host, port = address_for(request.connection, member, context.settings, kind=kind)
+    host, port = address_for(request.connection, member, context, kind=kind)
     silence_ms = str(int(1000 * context.membership.silence_s(member.address.node, context.turn.now)))
     uptime_ms = uptime_ms_of(context, member) or 0
     entry = {

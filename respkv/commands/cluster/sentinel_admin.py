@@ -80,7 +80,7 @@ def sentinel_is_down(request: Request) -> bytes:
     context, address = request.context, (as_text(request.words[2]), parse_integer(request.words[3]))
     parse_integer(request.words[4])
     down = [member for member in members_by_id(context).values() if state_name(member) == "down"]
-    is_down = any(address_for(request.connection, member, context.settings) == address for member in down)
+    is_down = any(address_for(request.connection, member, context) == address for member in down)
     return encode([int(is_down), "*", 0], request.resp)
 
 

@@ -226,6 +226,8 @@ def memory_fields(context: Context, database: int = 0) -> Fields:
         "number_of_libraries": len(libraries),
         "maxmemory": limit,
         "maxmemory_human": human(limit),
+        "maxmemory_derived": 0 if limit else context.settings.derived_maxmemory,
+        "cgroup_memory_limit": context.settings.cgroup_bytes,
         "maxmemory_policy": policy_of(context.settings, database),
         "mem_fragmentation_ratio": 1.0,
         "mem_not_counted_for_evict": 0,

@@ -11,7 +11,7 @@ Rule 3: CLUSTERDOWN only replaces NOQUORUM, so it also means that nothing was do
 from __future__ import annotations
 
 from respkv.cluster.published import RING_EPOCH
-from respkv.commands.cluster.members import map_ports, members_by_id
+from respkv.commands.cluster.members import client_host, map_ports, members_by_id
 from respkv.commands.shared.ports import slot_masters
 from respkv.databases import is_single_leader
 from respkv.engine.client import Client
@@ -78,7 +78,7 @@ def check_place(context: Context, client: Client, command: Command, words: list[
         members = members_by_id(context)
         if leader in members:
             ports = map_ports(Request(context, words, client=client, resp=client.resp, quorum=None), members)
-            raise MovedError(slot, host=members[leader].address.host, port=ports[leader])
+            raise MovedError(slot, host=client_host(context, client, members[leader]), port=ports[leader])
 
 
 def _continues_transaction(client: Client) -> bool:

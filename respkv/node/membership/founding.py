@@ -94,13 +94,14 @@ class Founding:
     def digest(self) -> str:
         """Identify the list of nodes with which this one would found a cluster, whatever its order.
 
-        Empty if it would found none.
+        Empty if it would found none. A node with keys has lost its ring. It founds one only alone, and if the operator
+        accepts that.
         """
         if (
             not self._listed
             or self._cluster.is_bootstrapped
             or self._cluster.turn.now < self._heard_until
-            or self._has_keys()
+            or (self._has_keys() and not (len(self._listed) == 1 and self._cluster.settings.accept_data_loss))
         ):
             return ""
         places = sorted(f"{address.host}:{address.cluster_port}" for address in self._listed)

@@ -88,7 +88,7 @@ class ChangeStreams:
         self._local = local
         self._has_served = has_served
         self.backlog = Backlog()
-        self.backlog.bytes_max = backlog_bytes_max(local.cluster.settings.maxmemory)
+        self.backlog.bytes_max = backlog_bytes_max(local.cluster.settings.memory_budget)
         self.is_on = False
         """Whether any database is watched."""
         self.needs_checkpoint = False
@@ -125,7 +125,7 @@ class ChangeStreams:
     def follow_config(self) -> None:
         """Follow a change of the settings or the ring, and queue the rescans that it needs."""
         local, settings = self._local, self._local.cluster.settings
-        self.backlog.bytes_max = backlog_bytes_max(settings.maxmemory)
+        self.backlog.bytes_max = backlog_bytes_max(settings.memory_budget)
         # Until it has the shared config, a node only knows the directives of its own file.
         patterns = patterns_in(settings) if local.cluster.config.settings else {}
         stamps = {each: stamp for each, stamp in flush_stamps_in(local.cluster.config).items() if each in patterns}

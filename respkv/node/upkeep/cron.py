@@ -14,7 +14,7 @@ from respkv.cluster import published
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
 from respkv.cluster.overview import DISABLED, LongestQueue, Overview, encode_overview, mark_of_index
 from respkv.config.link_policy import unfinished_changes
-from respkv.config.memory import resident_bytes_max_of
+from respkv.config.memory import cgroup_problem, resident_bytes_max_of
 from respkv.config.settings import Settings
 from respkv.engine.latencies import estimate_untimed
 from respkv.engine.process_facts import ProcessFacts
@@ -195,8 +195,13 @@ class Cron:
             words.append(published.SENDER_STOPPED)
         elif self._change_streams.backlog.age_s(self._turn.now) >= LATE_S:
             words.append(published.OLD_BACKLOG)
+        problem = cgroup_problem(self._settings, self._facts.rows_estimate)
+        words.append(published.OVER_CGROUP if problem else "")
         text, membership = ",".join(filter(None, words)), self._membership
-        if text != (membership.application_value(self._me, published.UNFINISHED) or ""):
+        before = str(membership.application_value(self._me, published.UNFINISHED) or "")
+        if problem and published.OVER_CGROUP not in before.split(","):
+            self._turn.events.append(("warning", problem))
+        if text != before:
             membership.publish(published.UNFINISHED, text)
             membership.greet(sorted(membership.up()), self._turn.now)
 
@@ -211,7 +216,7 @@ class Cron:
             certificates = self._facts.certificates
             overview = Overview(
                 used_bytes=max(self._store.used_bytes, 0),
-                used_bytes_max=self._settings.maxmemory,
+                used_bytes_max=self._settings.memory_budget,
                 process_bytes=self._facts.rss_bytes,
                 process_bytes_max=resident_bytes_max_of(self._settings, self._facts.rows_estimate),
                 building=[mark_of_index(place) for place in building],

@@ -264,8 +264,8 @@ class DeadKeys:
     def _reload(self) -> Steps:
         """Go back to having all records in memory, unless `maxmemory` limits them."""
         local, store = self._local, self._store
-        if self._settings.maxmemory or (yield from reload(local, self._statistics)) == OK:
-            store.residency.end_unloading_dead(self._settings.maxmemory)
+        if self._settings.memory_budget or (yield from reload(local, self._statistics)) == OK:
+            store.residency.end_unloading_dead(self._settings.memory_budget)
             self._local.turn.save(DEAD_KEYS_FILE, b"")
             for partition in range(store.layout.count):
                 if store_unloading.forget_absent(store, partition):

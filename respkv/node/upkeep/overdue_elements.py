@@ -105,7 +105,7 @@ class OverdueElements:
             self._count >= self._last_count > 0 and not self._local.live.usable() >= self._local.cluster.members
         )
         self._last_count = self._count
-        if is_waiting and self._size_bytes > settings.max_dead_keys_size and not settings.maxmemory:
+        if is_waiting and self._size_bytes > settings.max_dead_keys_size and not settings.memory_budget:
             self._unload(settings.max_dead_keys_size)
 
     def _unload(self, bytes_max: int) -> None:

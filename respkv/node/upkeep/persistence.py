@@ -79,9 +79,9 @@ STALLED: Final = "the disk is stalled, and unwritten data fills memory far beyon
 
 def memtable_bytes(settings: Settings) -> int:
     """Return how much log is written before memory is frozen and written to the tables."""
-    if not settings.maxmemory:
+    if not settings.memory_budget:
         return settings.memtable_size
-    return min(settings.memtable_size, max(settings.maxmemory // MEMTABLES_IN_MEMORY, MEMTABLE_BYTES_MIN))
+    return min(settings.memtable_size, max(settings.memory_budget // MEMTABLES_IN_MEMORY, MEMTABLE_BYTES_MIN))
 
 
 class Persistence:
@@ -98,6 +98,7 @@ class Persistence:
         want_pages: Callable[[], object],
     ) -> None:
         """`want_pages` begins the switch to the format in which large collections can leave memory."""
+        self._coordinator = coordinator
         self._recorder = recorder
         self._want_pages = want_pages
         self._turn = coordinator.turn
@@ -206,11 +207,11 @@ class Persistence:
         self._sync(out)
         self._freeze(out)
         self._unload()
-        self._load_queue.end_turn(turn.now, is_crowded=self._settings.maxmemory > 0 and self._is_crowded())
+        self._load_queue.end_turn(turn.now, is_crowded=self._settings.memory_budget > 0 and self._is_crowded())
 
     def _is_crowded(self) -> bool:
         """Return whether so many records could not be unloaded yet that further loads have to slow down."""
-        store, maxmemory = self._store, self._settings.maxmemory
+        store, maxmemory = self._store, self._settings.memory_budget
         if store.residency.resident:
             return False
         used_bytes, limit = store.used_bytes, max(self.limit.bytes_max(), store.elements.pinned_bytes())
@@ -233,10 +234,16 @@ class Persistence:
 
     def _freeze(self, out: Departures) -> None:
         store = self._store
-        if store.frozen is None and (
-            (self._log_bytes > 0 and self._is_log_full())
-            or (self._settings.maxmemory > 0 and (self._is_full_of_sections() or self._is_full_of_changes()))
-            or (self._turn.now >= self._delete_at and self._has_space_to_free())
+        # A node that has lost its ring does not know `ring-size` yet, and so not the partitions of its rows.
+        has_ring = self._coordinator.table.ring.epoch > 0
+        if (
+            has_ring
+            and store.frozen is None
+            and (
+                (self._log_bytes > 0 and self._is_log_full())
+                or (self._settings.memory_budget > 0 and (self._is_full_of_sections() or self._is_full_of_changes()))
+                or (self._turn.now >= self._delete_at and self._has_space_to_free())
+            )
         ):
             self._log_bytes = self._segment_bytes = 0
             out.freeze = store.freeze(self._hints.changes())
@@ -246,7 +253,7 @@ class Persistence:
     def _is_full_of_sections(self) -> bool:
         """Return whether changed sections take much of a memory that is nearly full. The log is no measure for them."""
         store = self._store
-        if store.elements.unstored_bytes < MEMTABLE_BYTES_MIN or not self._settings.maxmemory:
+        if store.elements.unstored_bytes < MEMTABLE_BYTES_MIN or not self._settings.memory_budget:
             return False
         limit = self.limit.bytes_max()
         is_nearly_full = store.used_bytes > limit - limit // NEARLY_FULL_SHARE
@@ -264,7 +271,7 @@ class Persistence:
 
     def _limit_sections(self) -> None:
         """Tell the section cache what the next turn may read."""
-        store, maxmemory, elements = self._store, self._settings.maxmemory, self._store.elements
+        store, maxmemory, elements = self._store, self._settings.memory_budget, self._store.elements
         if not elements.stored.is_paging:
             if 0 < maxmemory < 2 * elements.large_bytes:
                 self._want_pages()
@@ -292,11 +299,11 @@ class Persistence:
         return store.used_bytes > limit and store.dirty.count() + store.elements.unstored_bytes > 0
 
     def _unload(self) -> None:
-        store, memory_bytes_max = self._store, self._settings.maxmemory
+        store, memory_bytes_max = self._store, self._settings.memory_budget
         if self._turn.now >= self._pack_at:
             self._is_packing = not store.elements.pack_unused(CELLS_PACKED_PER_TURN, store.add_packed)
             self._pack_at = self._turn.now + (PACK_PAUSE_S if self._is_packing else PACK_INTERVAL_S)
-        store.elements.limit_large(memory_bytes_max)
+        store.elements.limit_large(self._settings.maxmemory)
         store.cached_rows.end_turn()
         store.size_steps()
         if store.residency.has_absent():
@@ -327,6 +334,7 @@ class Pressure:
     Writers are slowed down in the same way while many keys wait to be read from the tables.
     Other nodes do not wait for a replica that their quorum does not need, so only their writes reach the last step.
     Writes are also refused if the freeze makes no progress for `STALL_S`. A full disk still takes deletions.
+    A limit that was derived from the cgroup refuses nothing, so its writers go on waiting.
     """
 
     def __init__(
@@ -382,7 +390,7 @@ class Pressure:
 
     def next_due(self) -> float:
         due = self._replica.acks_due
-        if self._is_behind and not self.is_stalled:
+        if self._is_behind and not self.is_stalled and self._settings.maxmemory:
             due = min(due, self._stalls_at)
         return min(due, self._loads_until) if self._awaits_loads else due
 
@@ -414,7 +422,7 @@ class Pressure:
             self._decide()
 
     def _check_freeze(self) -> None:
-        store, maxmemory, now = self._store, self._settings.maxmemory, self._turn.now
+        store, maxmemory, now = self._store, self._settings.memory_budget, self._turn.now
         freeze = store.frozen
         if freeze is None or not maxmemory:
             self._is_behind = self.is_stalled = False
@@ -432,9 +440,8 @@ class Pressure:
             self._pace_at = now + PACE_INTERVAL_S
             freeze.rows_due = max(freeze.rows_due, PACE_RATIO * store.dirty.count())
         self._is_behind = is_behind
-        self.is_stalled = is_behind and (
-            excess - self._least_beyond > refusal_margin_bytes(maxmemory) or now >= self._stalls_at
-        )
+        is_stuck = excess - self._least_beyond > refusal_margin_bytes(maxmemory) or now >= self._stalls_at
+        self.is_stalled = is_behind and is_stuck and self._settings.maxmemory > 0
 
     def _check_loads(self) -> None:
         queue, now = self._load_queue, self._turn.now

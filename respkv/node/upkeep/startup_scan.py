@@ -117,7 +117,7 @@ class StartupScan:
         loaded: Result[None] = Result()
         local.load_queue.behind_all(lambda: loaded.set(None))
         yield loaded
-        self._residency.bound(local.cluster.settings.maxmemory)
+        self._residency.bound(local.cluster.settings.memory_budget)
         for partition in range(store.layout.count):
             if store_unloading.forget_absent(store, partition):
                 yield from local.background.step()

@@ -73,7 +73,7 @@ class RecordsLimit:
 
     def bytes_max(self) -> int:
         """Return the limit, which is at least half of `maxmemory`. 0 is no limit."""
-        maxmemory = self._settings.maxmemory
+        maxmemory = self._settings.memory_budget
         # The reaper's names of records on disk are not subtracted, because `Store.used_bytes` includes them.
         names_bytes = self._store.key_counts.cold_timetable.used_bytes + self._timed_count * TIMED_KEY_BYTES
         owed_bytes = self._hints.memory_bytes + self._backlog.size_bytes

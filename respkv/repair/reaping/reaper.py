@@ -446,7 +446,7 @@ class Reaper:
         return self._asking_count < asking_max and self._bytes_under_way < self._bytes_max() and not self.unrest
 
     def _bytes_max(self) -> int:
-        maxmemory = self._local.cluster.settings.maxmemory
+        maxmemory = self._local.cluster.settings.memory_budget
         if not maxmemory:
             return UNDER_WAY_BYTES_MAX
         return min(max(maxmemory // UNDER_WAY_SHARE, UNDER_WAY_BYTES_MIN), UNDER_WAY_BYTES_MAX)

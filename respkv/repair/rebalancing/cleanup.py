@@ -265,7 +265,7 @@ class Cleanup:
         """Delete the unchanged rows that are only on disk. Returns the rows that have to be deleted through memory."""
         local, direct = self._local, self._local.direct_rows
         left = direct.drop([row for row in rows if self._may_delete(row[0])], local.turn.log)
-        unfrozen_max = max(local.cluster.settings.maxmemory // UNFROZEN_SHARE // ENTRY_OVERHEAD_BYTES, UNFROZEN_MIN)
+        unfrozen_max = max(local.cluster.settings.memory_budget // UNFROZEN_SHARE // ENTRY_OVERHEAD_BYTES, UNFROZEN_MIN)
         if direct.deleted_total - self._frozen_total >= unfrozen_max:
             self._frozen_total = direct.deleted_total
             self._freeze_soon()

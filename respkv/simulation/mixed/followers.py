@@ -150,7 +150,7 @@ class Follower(Programs):
         elif difference := world.wait(self._why_not_equal, CATCH_UP_S, step_s=1.0):
             yield f"a change stream has missed a change: {difference}"
         # An overflow hits the database with the most names.
-        may_overflow = size_of(self._names) * len(self._patterns) > backlog_bytes_max(world.settings.maxmemory)
+        may_overflow = size_of(self._names) * len(self._patterns) > backlog_bytes_max(world.settings.memory_budget)
         if self._rescans and not (self._has_flushed or scenario.loses_disks or world.wipes() or may_overflow):
             yield f"the entries {self._rescans} ask for a rescan of db{FOLLOWED} without a reason"
 

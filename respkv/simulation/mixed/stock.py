@@ -58,7 +58,7 @@ class Stock(Programs):
         self._requests: list[Request] = []
 
     def _value(self, key: bytes) -> bytes:
-        return key.ljust(2 * self.world.settings.maxmemory // (len(KEYS) * len(self._databases)), b".")
+        return key.ljust(2 * self.world.settings.memory_budget // (len(KEYS) * len(self._databases)), b".")
 
     def prepare(self) -> str:
         """Write the stock, and wait until no power cut can lose it. Return what has prevented that."""

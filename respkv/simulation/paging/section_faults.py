@@ -62,7 +62,6 @@ class SectionFaults:
     # --- A start.
 
     def connect(self, restoration: Restoration) -> None:
-        restoration.connect(self._disk)
         self._read_at_start.clear()
         restoration.store.elements.cache.connect(self._read_for_start)
 

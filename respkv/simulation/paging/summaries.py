@@ -42,7 +42,6 @@ class Summaries:
         """Return the store of a start that reads all rows."""
         disk = self._disk
         restoration = startup.restore(disk.records(), now=now, connect=lambda each: each.connect(disk))
-        disk.read_newest()
         restoration.read_tables(disk, rows_max=_ALL)
         return restoration.store
 

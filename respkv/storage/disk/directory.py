@@ -29,6 +29,7 @@ from typing import Final
 from respkv.errors import ConfigurationError, DamageError, StorageError
 from respkv.storage.disk.files import (
     DirectoryLock,
+    correct_flipped_bit,
     make_directory,
     read_checked,
     sync_directory,
@@ -46,10 +47,12 @@ from respkv.storage.log_format import OWNER_BYTES, SALT_BYTES, Mark
 from respkv.storage.small_files import (
     COMPLETE_NAME,
     DAMAGE_KNOWN_NAME,
-    FORMAT_NAME,
+    DISPENSABLE_NAMES,
     LOG_BEGUN_NAME,
     LOSSES_NAME,
+    MARKER_NAMES,
     TABLES_DAMAGED_NAME,
+    failed_checksum,
 )
 
 SUMMARY_NAME: Final = "summary"
@@ -146,6 +149,8 @@ class DataDirectory:
         for name in ("state", "log"):
             make_directory(path / name)
         self.small_files: dict[str, bytes] = {}
+        self.repairs: list[str] = []
+        """What was damaged without any loss, one sentence each."""
         damaged_names = []
         with trying_to(f"list {path / 'state'}"):
             names = sorted(entry.name for entry in (path / "state").iterdir())
@@ -157,14 +162,27 @@ class DataDirectory:
             except ConfigurationError:
                 self.close()
                 raise
-        for name in damaged_names:
-            # The ring records the format too, so the start can write that file again.
-            if name != FORMAT_NAME:
-                self._lose(f"state/{name} fails its checksum")
-        if TABLES_DAMAGED_NAME in damaged_names:
-            self.small_files[TABLES_DAMAGED_NAME] = b""
+        for name in [name for name in damaged_names if not self._repair(name)]:
+            self._lose(failed_checksum(name))
+            if name == TABLES_DAMAGED_NAME:
+                self.small_files[name] = b""
         self.is_copied = was_copied(path, self.small_files)
         """Whether the directory was copied or restored since the last start."""
+
+    def _repair(self, name: str) -> bool:
+        """Repair a damaged small file, or do without it. Returns False if neither is possible."""
+        if (content := correct_flipped_bit(state_path(self.path, name))) is not None:
+            self.small_files[name], outcome = content, "one bit was flipped, and is corrected"
+        elif name in MARKER_NAMES:
+            self.keep(name, b"1")
+            outcome = "it is written again"
+        elif name in DISPENSABLE_NAMES:
+            self.forget(name)
+            outcome = "the node does without it"
+        else:
+            return False
+        self.repairs.append(f"{failed_checksum(name)}: {outcome}. Check the disk and the memory of this machine")
+        return True
 
     @property
     def losses(self) -> list[str]:

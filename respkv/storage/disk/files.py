@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
+import itertools
 import os
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -15,6 +17,10 @@ from respkv.errors import ConfigurationError, DamageError, StorageError
 
 _HEADER_WORD = b"respkv-file-1"
 _HEADER_BYTES_MAX = 80
+_CORRECTED_BYTES_MAX = 64 << 10
+"""Trying each bit of this much takes a few seconds."""
+UNKNOWN_FREE_BYTES: Final = 1 << 50
+"""A file system that does not report its free space is taken to have plenty."""
 
 # macOS has no fdatasync.
 sync_data = getattr(os, "fdatasync", os.fsync)
@@ -112,11 +118,33 @@ def read_checked(path: Path) -> bytes | None:
         return None
     except OSError as error:
         raise DamageError(f"cannot read {path}: {error}") from error
-    header, newline, body = content.partition(b"\n")
-    words = header[:_HEADER_BYTES_MAX].split(b" ")
-    if not newline or words != [_HEADER_WORD, b"%d" % len(body), xxh3_64_hexdigest(body).encode()]:
+    if (body := _checked_body(content)) is None:
         raise DamageError(f"{path} fails its checksum")
     return body
+
+
+def _checked_body(content: bytes) -> bytes | None:
+    header, newline, body = content.partition(b"\n")
+    words = header[:_HEADER_BYTES_MAX].split(b" ")
+    is_intact = newline and words == [_HEADER_WORD, b"%d" % len(body), xxh3_64_hexdigest(body).encode()]
+    return body if is_intact else None
+
+
+def correct_flipped_bit(path: Path) -> bytes | None:
+    """Repair a file from `write_atomic` if its checksum fits after flipping one bit, and return its content then.
+
+    The file is changed in place, so it keeps the metadata by which a start detects copies.
+    """
+    with suppress(OSError), path.open("r+b", buffering=0) as file:
+        content = bytearray(file.read(_CORRECTED_BYTES_MAX))
+        for at, bit in itertools.product(range(len(content)), range(8)):
+            content[at] ^= 1 << bit
+            if (body := _checked_body(bytes(content))) is not None:
+                os.pwrite(file.fileno(), content[at : at + 1], at)
+                os.fsync(file.fileno())
+                return body
+            content[at] ^= 1 << bit
+    return None
 
 
 def make_directory(directory: Path) -> None:
@@ -154,5 +182,10 @@ class DirectoryLock:
 def free_disk_bytes(directory: Path) -> int:
     """Return the space that unprivileged processes may still use on the file system of a directory."""
     with trying_to(f"ask for the free space of {directory}"):
-        status = os.statvfs(directory)
+        try:
+            status = os.statvfs(directory)
+        except OSError as error:
+            if error.errno not in {errno.ENOSYS, errno.EOPNOTSUPP}:
+                raise
+            return UNKNOWN_FREE_BYTES
     return status.f_bavail * status.f_frsize

@@ -58,7 +58,8 @@ class Damage:
     reason: str
 
     def __str__(self) -> str:
-        return f"the log from position {self.start_position} to {self.end_position}: {self.reason}".replace("\n", " ")
+        end = "its end" if self.end_position is None else self.end_position
+        return f"the log from position {self.start_position} to {end}: {self.reason}".replace("\n", " ")
 
 
 @dataclass(slots=True)
@@ -82,7 +83,7 @@ class LogRecovery:
         """Read the mark and the headers of the segments."""
         assert len(owner) == OWNER_BYTES
         self.directory = directory
-        self.is_complete = False
+        self.is_complete = self._is_synced = False
         self.damages: list[Damage] = []
         self.torn_tail = ""
         """Where the log has to be truncated after a power cut, and why."""
@@ -121,6 +122,14 @@ class LogRecovery:
             self._damage(self.mark.position, "the end of the log is missing")
             self.position = self.mark.position
         self.is_complete = True
+
+    def sync(self) -> None:
+        """Make all segments durable as they are, so that rows may be written from their records."""
+        with trying_to(f"sync the log in {self.directory}"):
+            for found in () if self._is_synced else self._found:
+                with found.path.open("rb", buffering=0) as file:
+                    sync_data(file.fileno())
+        self._is_synced = True
 
     def cut(self) -> None:
         """Delete the rejected segments and the torn tail, and sync the rest, because the next mark will cover it."""
@@ -294,17 +303,17 @@ def _read_record(file: BinaryIO, *, seed: int, offset: int, end_offset: int) -> 
 
 def _next_good_record(file: BinaryIO, *, seed: int, offset: int, end_offset: int) -> int | None:
     """Return the offset of the next readable record. Checksums cover the offset, so no other bytes can pass for one."""
-    file.seek(offset)
-    rest = file.read(end_offset - offset)
-    view = memoryview(rest)
     hashed_bytes = 0
-    at = rest.find(RECORD_MAGIC_BYTES)
-    while 0 <= at <= len(rest) - RECORD_OVERHEAD_BYTES and hashed_bytes < _RESYNC_HASHED_BYTES_MAX:
-        _, kind, zero, body_len, checksum = parse_record_header(rest, at)
-        body = view[at + RECORD_OVERHEAD_BYTES :][:body_len]
-        if not zero and len(body) == body_len:
-            hashed_bytes += body_len
-            if record_checksum(body, kind=kind, seed=seed, offset=offset + at) == checksum:
-                return offset + at
-        at = rest.find(RECORD_MAGIC_BYTES, at + 1)
+    for start in range(offset, end_offset, _READ_AHEAD_BYTES):
+        file.seek(start)
+        chunk = file.read(min(_READ_AHEAD_BYTES + RECORD_OVERHEAD_BYTES - 1, end_offset - start))
+        at = chunk.find(RECORD_MAGIC_BYTES)
+        while 0 <= at <= len(chunk) - RECORD_OVERHEAD_BYTES and hashed_bytes < _RESYNC_HASHED_BYTES_MAX:
+            _, _, zero, body_len, _ = parse_record_header(chunk, at)
+            if not zero and body_len <= end_offset - start - at - RECORD_OVERHEAD_BYTES:
+                hashed_bytes += body_len
+                file.seek(start + at)
+                if _read_record(file, seed=seed, offset=start + at, end_offset=end_offset) is not None:
+                    return start + at
+            at = chunk.find(RECORD_MAGIC_BYTES, at + 1)
     return None

@@ -8,7 +8,7 @@ from itertools import chain
 
 from respkv.datatypes.comparison import Lack
 from respkv.datatypes.elements.directory import Directory
-from respkv.datatypes.elements.units import Page, Unit
+from respkv.datatypes.elements.units import Unit
 from respkv.node.restore import Restoration
 from respkv.repair.anti_entropy import collection_sync
 from respkv.simulation.features import Feature
@@ -52,22 +52,10 @@ def last_section() -> list[Patch]:
     return [(Directory, "fill_with", filled)]
 
 
-@bug("start merges the log before the root")
+@bug("start merges the log without the rows")
 def log_first() -> list[Patch]:
-    """A start sums up the deltas of the log, and then merges them into the root."""
-    return [(Restoration, "_look_up_root", lambda *_: None)]
-
-
-@paged_bug("stored section is changed")
-def changed_in_place() -> list[Patch]:
-    """A change does not copy a section that has a row."""
-    own_unit = Directory._own_unit
-
-    def owned(self: Directory, page: Page) -> Unit:
-        unit = page.units[self._at]
-        return unit if unit.is_stored else own_unit(self, page)
-
-    return [(Directory, "_own_unit", owned)]
+    """A start sums up the deltas of the log, without the rows that they change."""
+    return [(Restoration, "_load", lambda self, key: self.store.partition(key))]
 
 
 @bug("undone change is not stored")

@@ -154,6 +154,7 @@ def test_a_lost_mark_is_reported_each_time(path: Path) -> None:
         (path / "log" / "mark").unlink()
         node = Node(path)
         assert len(node.damages) == 1
+        assert "to its end" in node.damages[0]
         assert not node.is_complete
         node.save(COMPLETE_NAME)
         node.stop()
