@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from tools.deployment import run_checks
+from tools.deployments.builds import without_compiling
 from tools.deployments.checks import CONF, Workspace, expect, need, probe, run
-from tools.deployments.image import without_compiling
 
 REFUSING = (sys.executable, "-c", "raise SystemExit('not permitted')")
 CHECKS = {

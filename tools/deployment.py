@@ -1,4 +1,4 @@
-"""Run the files of conf/, as far as this machine allows without a container engine.
+"""Run the files of conf/ under Docker, systemd and Kubernetes' control plane, and cut the power of nodes.
 
 python tools/deployment.py            # all checks
 python tools/deployment.py compose    # some of them
@@ -21,9 +21,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from tools.deployments.checks import FailedError, SkippedError, Workspace
 from tools.deployments.compose import check_compose
-from tools.deployments.containers import check_containers
-from tools.deployments.image import check_image
+from tools.deployments.containers import check_containers, check_upgrade
+from tools.deployments.image import check_image, check_memory
 from tools.deployments.kubernetes import check_kubernetes
+from tools.deployments.power import check_power
 from tools.deployments.rollouts import check_rollouts
 from tools.deployments.systemd import check_template, check_unit
 
@@ -33,11 +34,14 @@ EXIT_SKIPPED = 3
 CHECKS: dict[str, Callable[[Workspace], None]] = {
     "compose": check_compose,
     "image": check_image,
+    "memory": check_memory,
     "containers": check_containers,
+    "upgrade": check_upgrade,
     "unit": check_unit,
     "template": check_template,
     "kubernetes": check_kubernetes,
     "rollouts": check_rollouts,
+    "power": check_power,
 }
 """The first line of a function's docstring says what it shows."""
 

@@ -11,7 +11,7 @@ from tools.deployments.checks import CONF, Workspace, attempt, expect, need, run
 def check_compose(workspace: Workspace) -> None:
     """Docker Compose accepts conf/compose.yaml."""
     services = workspace.once(composition)["services"]
-    expect("it has three nodes and the metrics", sorted(services), ["metrics", "node1", "node2", "node3"])
+    expect("it starts three nodes and the metrics", sorted(services), ["metrics", "node1", "node2", "node3"])
 
 
 def composition(_workspace: Workspace) -> Any:

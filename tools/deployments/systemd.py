@@ -11,14 +11,20 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
+from tools.deployments.builds import BUILD_S, PATH, built_image
 from tools.deployments.checks import SkippedError, Workspace, attempt, expect, need, run, running, wait_for
-from tools.deployments.containers import ASK
-from tools.deployments.image import PATH, built_image
 
 PASSWORD = "sesame"
 ARCHIVE = "/srv/archive"
 PORT = 6390
 PORTS = (6379, 6380, 6381)
+ASK = """
+import sys, redis
+options = dict(protocol=2, decode_responses=True, retry=None, socket_timeout=100)
+client = redis.Redis(port=int(sys.argv[1]), password=sys.argv[2], **options)
+client.response_callbacks.clear()
+print(client.execute_command(*sys.argv[3:]))
+"""
 
 
 class Machine:
@@ -42,7 +48,6 @@ class Machine:
     def install(self, unit: str) -> None:
         """Install a unit, with the line that an archive in a folder needs."""
         self.shell(f"""
-            useradd --system respkv
             install -d -o respkv /etc/respkv {ARCHIVE}
             /opt/respkv/bin/respkv conf {unit} > /etc/systemd/system/{unit}
             mkdir /etc/systemd/system/{unit}.d
@@ -135,9 +140,10 @@ def _asking(port: int, *words: str) -> str:
 def _booted(workspace: Workspace, name: str) -> Iterator[Machine]:
     """No unit of respkv is installed yet, so a boot that fails skips the check."""
     nspawn = need("systemd-nspawn", debian="systemd-container")
-    buildah = workspace.once(built_image)
-    root = Path(run(*buildah.words, "mount", buildah.container()))
-    (root / "opt/respkv/bin").mkdir()
+    engine, root = workspace.once(built_image), workspace.subfolder(name)
+    engine.shell(f"docker export $(docker create respkv:new) | tar -C {root} -x", within_s=BUILD_S)
+    (root / ".dockerenv").unlink()
+    (root / "opt/respkv/bin").mkdir(parents=True)
     (root / "opt/respkv/bin/respkv").symlink_to("/usr/local/bin/respkv")
     options = "--quiet", "--private-network", "--register=no", "--keep-unit", "--console=passive", "--boot"
     place = f"--directory={root}", f"--machine=respkv-{secrets.token_hex(4)}"

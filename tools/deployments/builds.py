@@ -1,0 +1,112 @@
+"""Builds conf/Dockerfile of this checkout, or of the last release, without a registry.
+
+Debian with its own Python stands in for the base image. The engine has no route out, so the packages and wheels that a
+build installs lie inside that image. It also has systemd, so that the units can run in the same image.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import shutil
+import sys
+import tempfile
+import tomllib
+from pathlib import Path
+
+from tools.deployments.checks import CONF, ROOT, FailedError, Workspace, need, probe, run
+from tools.deployments.engine import PROGRAMS, Engine, debian_source, started_engine
+
+LAST_RELEASE = "dc73aa5e"
+PACKAGES = "python3,python3-venv,libpython3-dev,ca-certificates,netbase,tzdata,systemd,systemd-sysv,dbus"
+INSTALLED_BY_BUILDS = "gcc libc6-dev redis-tools"
+PATH = "/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin"
+COMPILE = " && respkv compile\n"
+BUILD_S = 3600
+OFFLINE = f"""
+cp -r "$WHEELS" "$1/srv/wheels"
+rm -f "$1"/var/cache/apt/archives/*.deb
+APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get -qq install --download-only --no-install-recommends {INSTALLED_BY_BUILDS}
+mkdir "$1/srv/debs" && mv "$1"/var/cache/apt/archives/*.deb "$1/srv/debs"
+(cd "$1/srv/debs" && dpkg-scanpackages . > Packages)
+echo 'deb [trusted=yes] file:/srv/debs ./' > "$1/etc/apt/sources.list"
+printf '[global]\\nno-index = true\\nfind-links = /srv/wheels\\n' > "$1/etc/pip.conf"
+chroot "$1" python3 -m venv /usr/local
+"""
+
+
+def base_name() -> str:
+    return str(re.findall(r"(?m)^FROM (\S+)", (CONF / "Dockerfile").read_text())[0])
+
+
+def engine_with_base(workspace: Workspace) -> Engine:
+    engine, pins = workspace.once(started_engine), ROOT / "tools" / "pins" / "respkv.txt"
+    digest = hashlib.sha256(pins.read_bytes() + (PACKAGES + OFFLINE).encode()).hexdigest()[:12]
+    if not (archive := PROGRAMS / f"base-{digest}.tar").exists():
+        for outdated in PROGRAMS.glob("base-*"):
+            outdated.unlink()
+        _bootstrap(archive, pins)
+    engine.shell(f"docker import -c 'ENV PATH={PATH}' -c 'ENV LANG=C.UTF-8' {archive} {base_name()}", within_s=BUILD_S)
+    return engine
+
+
+def _bootstrap(archive: Path, pins: Path) -> None:
+    mmdebstrap, (mirror, release) = need("mmdebstrap", debian="mmdebstrap"), debian_source()
+    need("dpkg-scanpackages", debian="dpkg-dev")
+    print(f"  installing Debian {release} as the base image", flush=True)
+    file = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    extras = [
+        name for extra in ("compile", "console", "s3") for name in file["project"]["optional-dependencies"][extra]
+    ]
+    # redis-py needs async-timeout with the Python 3.11.2 of Debian 12.
+    wanted = *file["build-system"]["requires"], *file["project"]["dependencies"], *extras, "setuptools", "async-timeout"
+    with tempfile.TemporaryDirectory() as name:
+        run(sys.executable, "-m", "pip", "download", "--dest", f"{name}/wheels", "-c", pins, *wanted, within_s=BUILD_S)
+        options = "--variant=apt", "--mode=root", f"--include={PACKAGES}", f"--customize-hook=set -e\n{OFFLINE}"
+        private = "unshare", "--mount", "--propagation=private", "env", f"WHEELS={name}/wheels"
+        words = *private, mmdebstrap, *options, release, f"{name}/base.tar", mirror
+        probe("to install Debian into a folder", *words, within_s=BUILD_S)
+        shutil.move(f"{name}/base.tar", archive)
+
+
+def without_compiling(dockerfile: str) -> str:
+    if COMPILE not in dockerfile:
+        raise FailedError("conf/Dockerfile has no line that ends with `respkv compile`")
+    return dockerfile.replace(COMPILE, "\n")
+
+
+def clone(workspace: Workspace) -> Path:
+    """Return a copy of this checkout with its uncommitted files, but without those that git ignores."""
+    folder = workspace.subfolder("clone")
+    listing = "git ls-files -z --cached --others --exclude-standard"
+    run("sh", "-c", f"{listing} | tar --null --ignore-failed-read -T - -c | tar -C {folder} -x")
+    if not workspace.compiles:
+        (folder / "conf" / "Dockerfile").write_text(without_compiling((CONF / "Dockerfile").read_text()))
+    return folder
+
+
+def built_image(workspace: Workspace) -> Engine:
+    """The image has the tags `respkv` and `respkv:new`."""
+    engine = workspace.once(engine_with_base)
+    print(f"  building the image {'with' if workspace.compiles else 'WITHOUT'} `respkv compile`", flush=True)
+    build = "docker build -t respkv -t respkv:new -f conf/Dockerfile ."
+    engine.shell(build, folder=workspace.once(clone), within_s=BUILD_S)
+    return engine
+
+
+def empty_engine(workspace: Workspace) -> Engine:
+    """Return the engine with the image, and without what an earlier check has left."""
+    engine = workspace.once(built_image)
+    engine.remove_all()
+    return engine
+
+
+def last_release(workspace: Workspace) -> Path:
+    """Build the image `respkv:old`, without compiling. Returns a copy of that release."""
+    engine, folder = workspace.once(engine_with_base), workspace.subfolder("last-release")
+    probe("the history of git", "sh", "-ec", f"git archive {LAST_RELEASE} | tar -C {folder} -x")
+    dockerfile = folder / "conf" / "Dockerfile"
+    dockerfile.write_text(without_compiling(dockerfile.read_text()))
+    print("  building the image of the last release", flush=True)
+    engine.shell("docker build -t respkv:old -f conf/Dockerfile .", folder=folder, within_s=BUILD_S)
+    return folder
