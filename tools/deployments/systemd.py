@@ -143,6 +143,7 @@ def _booted(workspace: Workspace, name: str) -> Iterator[Machine]:
     engine, root = workspace.once(built_image), workspace.subfolder(name)
     engine.shell(f"docker export $(docker create respkv:new) | tar -C {root} -x", within_s=BUILD_S)
     (root / ".dockerenv").unlink()
+    (root / "etc/hosts").write_text("127.0.0.1 localhost\n")
     (root / "opt/respkv/bin").mkdir(parents=True)
     (root / "opt/respkv/bin/respkv").symlink_to("/usr/local/bin/respkv")
     options = "--quiet", "--private-network", "--register=no", "--keep-unit", "--console=passive", "--boot"
