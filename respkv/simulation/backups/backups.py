@@ -136,9 +136,10 @@ class Backups(Programs):
     def _read_all(self, database: int) -> Iterator[tuple[Place, Value]]:
         (keys,) = self.read_at_rest(database, [[b"KEYS", b"*"]])
         assert isinstance(keys, list), f"KEYS in database {database} at rest: {keys!r}"
-        packet = [[name, key] for key in keys for name in (b"DUMP", b"PEXPIRETIME")]
+        # Two commands on one key would wait for each other, and many such pairs outlast the reader's patience.
+        packet = [[name, key] for name in (b"DUMP", b"PEXPIRETIME") for key in keys]
         replies = self.read_at_rest(database, packet) if keys else []
-        for key, payload, at_ms in zip(keys, replies[::2], replies[1::2], strict=True):
+        for key, payload, at_ms in zip(keys, replies[: len(keys)], replies[len(keys) :], strict=True):
             assert isinstance(payload, bytes | None) and isinstance(at_ms, int), f"{key!r}: {payload!r} {at_ms!r}"  # noqa: PT018
             if payload is not None and at_ms != -2:
                 yield (database, key), value_in(payload, expire_at_ms=max(at_ms, 0))
