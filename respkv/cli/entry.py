@@ -44,8 +44,7 @@ def main() -> int:
         return EXIT_REFUSED
     hide_passwords()
     arguments = sys.argv[1:]
-    # The nodes of `respkv up` must not inherit it.
-    if volume := os.environ.pop(IMAGE_VARIABLE, ""):
+    if volume := os.environ.get(IMAGE_VARIABLE, ""):
         if arguments and is_program(arguments[0]):
             os.execvp(arguments[0], arguments)
         arguments = with_command(arguments, volume=volume)

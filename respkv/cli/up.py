@@ -16,6 +16,7 @@ import typer
 
 from respkv.cli import extras, processes
 from respkv.cli.compilation import compile_in_background, note_for_up
+from respkv.cli.image_arguments import IMAGE_VARIABLE
 from respkv.cli.legacy import Restart
 from respkv.cli.local_cluster import (
     NODES_MAX,
@@ -155,6 +156,8 @@ class Supervisor:
 
     def run(self) -> int:
         """Start all nodes, and stop them when a signal arrives."""
+        # Its nodes keep the user and the directories that it gives them, also in the container image.
+        os.environ.pop(IMAGE_VARIABLE, None)
         os.environ[NODES_VARIABLE] = str(len(self._nodes))
         for number in processes.STOP_SIGNALS:
             signal.signal(number, self._count_signal)
