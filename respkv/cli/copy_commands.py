@@ -97,6 +97,9 @@ def sync_cluster(cluster: RedisNode, tally: Tally) -> None:
         (reply,) = cluster.ask([b"WAITAOF", 1, 0, SYNC_TIMEOUT_MS])
         if isinstance(reply, list) and reply[0]:
             return
+        if "appendonly is disabled" in str(reply):
+            complain("warning: the target is a server without a log, so it has synced nothing")
+            return
         if isinstance(reply, NoPermissionError) or is_unknown(reply):
             complain("warning: without WAITAOF, the keys are on disk only as soon as appendfsync says")
             time.sleep(2 * SYNC_INTERVAL_S)
