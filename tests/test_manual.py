@@ -68,7 +68,7 @@ FOLDERS = (".ci", "conf", "docs", "respkv", "tests", "tools")
 PATH_FROM_THE_TOP = re.compile(rf"(?:(?<![\w./-])|(?<=\./))((?:{'|'.join(map(re.escape, FOLDERS))})/[\w./*@-]*[\w*])")
 FILE_NAME = re.compile(r"`([\w/]+\.(?:py|lua|md|toml))`")
 """Pages name files of the code without the first folders."""
-WRITTEN_BY_THE_READER = {"conf/secret.conf"}
+WRITTEN_BY_THE_READER = {"conf/secret.conf", "conf/.env"}
 INSTALL_BY_NAME = re.compile(r"""pipx?3? install (?:-\S+ +)*['"]?respkv(?![\w/-])(?!\S* ?@)""")
 """It would ask PyPI. A path, a wheel and `respkv @ URL` do not."""
 
@@ -76,6 +76,7 @@ NOT_DIRECTIVES = {
     *EVICTION_POLICIES,
     "allow-oom",
     "built-in",
+    "last-start",
     *("archive-claims", "entries-added", "entries-read"),
     *("killed-join", "lost-disk", "read-all"),
     "sanitize-payload",

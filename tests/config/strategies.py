@@ -39,6 +39,8 @@ SPECIAL = {
         st.builds("{}:{}".format, st.sampled_from(["10.0.0.1", "node-1.example", "[::1]"]), st.integers(1, 55535)),
         max_size=4,
     ).map(" ".join),
+    "cluster-announce-client-ipv4": st.sampled_from(["", "10.0.0.5"]),
+    "cluster-announce-client-ipv6": st.sampled_from(["", "::1", "fd00::5"]),
     "unixsocketperm": st.integers(0, 0o777).map("{:o}".format),
     "tls-protocols": st.sampled_from(["", "TLSv1.2", "tlsv1.3", "TLSv1.1 TLSv1.2 TLSv1.3"]),
     "sentinel-names": st.sampled_from(["mymaster", "cache queue", "a-1.b"]),

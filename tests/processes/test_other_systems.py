@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.processes.test_start import patched_server
+from tests.support.machines import patched_server
 from tools.cluster.harness import ROOT, running_cluster, wait_until
 
 LACKING = """

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from respkv.cli.console.metrics import _listen
+from respkv.cli.console.web import listen
 from tests.processes.namespaces import UNSHARE, needs_namespace, run_in_namespace
 from tests.processes.pods import ISOLATION, KERNEL_FILES, METRICS_HOST, Kubelet, Pod
 from tests.support.certificates import Authority
@@ -154,12 +154,12 @@ def life_of_a_release(folder: Path) -> None:
 def reach_the_metrics_by_all_families(_: Path) -> None:
     addresses = Path("/proc/net/if_inet6")
     has_ipv6 = addresses.exists() and bool(addresses.read_text())
-    with _listen("*", 9121):
+    with listen("*", 9121):
         for host in ["127.0.0.1", "::1"] if has_ipv6 else ["127.0.0.1"]:
             socket.create_connection((host, 9121), PATIENCE_S).close()
     with suppress(OSError):
         Path("/proc/sys/net/ipv6/conf/all/disable_ipv6").write_text("1")
-    with _listen("*", 9122):
+    with listen("*", 9122):
         socket.create_connection(("127.0.0.1", 9122), PATIENCE_S).close()
 
 

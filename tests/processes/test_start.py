@@ -8,13 +8,13 @@ import os
 import shutil
 import signal
 import socket
-import sys
 from pathlib import Path
 
 import pytest
 
 from respkv.server.main import EXIT_DAMAGE, EXIT_DISK, EXIT_REFUSED, EXIT_STOPPED
 from respkv.storage.disk.files import write_atomic
+from tests.support.machines import has_ipv6, patched_server
 from tools.cluster.harness import HOST, NodeProcess, running_cluster, wait_until
 from tools.cluster.wire import packed
 
@@ -198,12 +198,6 @@ def test_tables_that_vanish_stop_the_node(tmp_path: Path) -> None:
         assert "not starting" not in node.log()
 
 
-def patched_server(code: str) -> tuple[str, ...]:
-    """Return a program that runs some code, and then a node."""
-    run = "import sys; from respkv.server.main import run_server; sys.exit(run_server(sys.argv[1:]))"
-    return sys.executable, "-c", f"{code}\n{run}"
-
-
 def with_open_files(limit: int) -> tuple[str, ...]:
     return patched_server(f"import resource; resource.setrlimit(resource.RLIMIT_NOFILE, ({limit}, {limit}))")
 
@@ -289,14 +283,6 @@ def test_a_lock_that_outlives_its_process_is_no_obstacle(tmp_path: Path) -> None
         finally:
             os.close(descriptor)
         cluster.start()
-
-
-def has_ipv6() -> bool:
-    try:
-        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
-    except OSError:
-        return False
-    return True
 
 
 @pytest.mark.skipif(not has_ipv6(), reason="this machine has no ::1")

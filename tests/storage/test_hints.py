@@ -92,15 +92,15 @@ def test_a_start_finds_all_hints_in_the_log_and_the_tables(operations: list[tupl
                         tables[row_key] = row
                 log.clear()
             case _:
-                # A start reads the last change of each hint in the log, then the tables.
+                # A start reads the tables, then the last change of each hint in the log.
                 book = HintBook(bytes_max=0)
+                for row_key in tables:
+                    book.read_row(row_key, 1.0)
                 for (name, logged), row_held in log.items():
                     if row_held:
                         book.replay_add(name, [logged], 1.0)
                     else:
                         book.replay_drop(name, [logged])
-                for row_key in tables:
-                    book.read_row(row_key, 1.0)
         assert {(name, each) for name, rows in book.rows.items() for each in rows} == held
         assert book.bytes == sum(cost for rows in book.rows.values() for cost in rows.values())
         assert all(book.rows.values())

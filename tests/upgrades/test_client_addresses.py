@@ -5,7 +5,7 @@ import re
 import pytest
 
 from respkv.server.neighbours import Neighbours
-from tests.processes.test_start import has_ipv6
+from tests.support.machines import has_ipv6
 from tests.upgrades.releases import RELEASE_0_10
 from tools.cluster.harness import HOST, running_cluster, wait_until
 from tools.cluster.wire import is_error, wire_to
