@@ -24,6 +24,12 @@ def share_one_heap() -> None:
     _set_option(_M_ARENA_MAX, 1)
 
 
+def return_free_pages() -> None:
+    """Give free pages back to the system. By itself, glibc does so only at the end of the heap."""
+    with contextlib.suppress(OSError, AttributeError):
+        ctypes.CDLL(None).malloc_trim(ctypes.c_size_t(0))
+
+
 def map_large_blocks() -> None:
     """Keep large blocks out of the heap, so that the system gets them back when they are freed.
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 import resource
 import time
@@ -13,6 +12,7 @@ import trio
 from respkv.config.memory import resident_bytes_max_of
 from respkv.engine.process_facts import ProcessFacts
 from respkv.node.upkeep.persistence import FULL
+from respkv.server.allocator import return_free_pages
 from respkv.server.kernel import PAGE_BYTES, resident_bytes
 from respkv.server.reactor import Reactor
 from respkv.storage.disk.directory import set_aside_bytes
@@ -75,13 +75,7 @@ async def measure_set_aside(reactor: Reactor) -> None:
 
 
 async def trim_heap(reactor: Reactor) -> None:
-    """Give free pages back to the system: regularly if the memory bound is small, and otherwise when it is near.
-
-    By itself, glibc does so only at the end of the heap.
-    """
-    malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
-    if malloc_trim is None:
-        return
+    """Give free pages back to the system: regularly if the memory bound is small, and otherwise when it is near."""
     context = reactor.sockets.node.context
     rest_until, used_bytes = 0.0, 0
     while True:
@@ -93,7 +87,7 @@ async def trim_heap(reactor: Reactor) -> None:
         bound = resident_bytes_max_of(context.settings, context.facts.rows_estimate)
         if bound and (bound <= SMALL_BOUND_BYTES or context.facts.rss_bytes > TRIM_RATIO * bound):
             used_bytes = context.store.used_bytes
-            await trio.to_thread.run_sync(malloc_trim, ctypes.c_size_t(0))
+            await trio.to_thread.run_sync(return_free_pages)
             rest_until = began + TRIM_REST * (trio.current_time() - began)
 
 

@@ -145,3 +145,21 @@ def test_many_keys_in_several_linearizable_databases(tmp_path: Path) -> None:
             assert wire.ask("SELECT", number) == b"OK"
             assert [wire.ask(*read) for read in reads] == [[None] * 140] * 200
         check_memory(cluster[0], rows_count=0)
+
+
+def test_a_start_keeps_to_a_limit_that_the_last_run_lacked(tmp_path: Path) -> None:
+    """Random fields change every section of a hash, so the replay writes far more than the log holds."""
+
+    def hset(numbers: range) -> list[Word]:
+        return ["HSET", "hash", *mset(numbers, size=300)[1:]]
+
+    with running_cluster(tmp_path, count=1) as cluster:
+        node = cluster[0]
+        run(node, hset, range(100_000), each=100)
+        node.kill()
+        node.start(*DIRECTIVES)
+        cluster.wait_ready()
+        assert node.ask("HLEN", "hash") == 100_000
+        assert "the log exceeds the memory limit" in node.log()
+        peak_bytes = int(node.info("memory")["used_memory_rss_peak"])
+        assert peak_bytes < resident_bytes_max(maxmemory=MAXMEMORY, table_cache_size=1 << 20, rows_count=0)

@@ -38,7 +38,6 @@ def times_of_trims(monkeypatch, *, bound_mb, rss_mb):
             await trio.sleep(50)
             nursery.cancel_scope.cancel()
 
-    monkeypatch.setattr(housekeeping.ctypes, "CDLL", lambda _: SimpleNamespace(malloc_trim=object()))
     monkeypatch.setattr(housekeeping, "resident_bytes_max_of", lambda *_: bound_mb << 20)
     monkeypatch.setattr(trio.to_thread, "run_sync", slow_trim)
     trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))
