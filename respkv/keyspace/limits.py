@@ -18,6 +18,8 @@ WRITTEN_BYTES_MAX: Final = 256 << 20
 TOO_MUCH: Final = "the reply or result would take more memory than client-output-buffer-limit allows"
 GATHERED_BYTES_MIN: Final = 16 << 20
 """A command may gather this much of a collection however low `maxmemory` is."""
+CGROUP_SHARE: Final = 4
+"""Without `maxmemory`, a read may gather this part of the cgroup's memory. It takes over three times as much."""
 FEW_ELEMENTS_MAX: Final = 256
 FEW_ELEMENTS_BYTES: Final = 65 << 20
 """A command may also gather this many elements of this length together, like a long string."""
@@ -48,6 +50,8 @@ class Limits:
         """The length of a reply that no client could get, because it would be closed."""
         self.gathered_bytes_max = 0
         """How many packed bytes of collections one command may read or remove. 0 is no limit."""
+        self.read_bytes_max = 0
+        """The same for commands that only read, if the node has derived its limit. That limit refuses no write."""
         self.few_elements_max = FEW_ELEMENTS_MAX
         """How many elements may exceed that. Only the simulator changes it."""
         self.memory_bytes_max = 0
@@ -60,6 +64,17 @@ class Limits:
         )
         self.memory_bytes_max = settings.maxmemory
         self.gathered_bytes_max = max(settings.maxmemory, GATHERED_BYTES_MIN) if settings.maxmemory else 0
+        derived_bytes = max(settings.derived_maxmemory, settings.cgroup_bytes // CGROUP_SHARE, GATHERED_BYTES_MIN)
+        self.read_bytes_max = derived_bytes if settings.derived_maxmemory and not settings.maxmemory else 0
+
+    def begin_command(self, *, is_write: bool) -> None:
+        """Apply `read_bytes_max` until `end_command`."""
+        if self.read_bytes_max and not is_write:
+            self.gathered_bytes_max = self.read_bytes_max
+
+    def end_command(self) -> None:
+        if self.read_bytes_max:
+            self.gathered_bytes_max = 0
 
     def fits(self, size: int, *, count: int) -> bool:
         """Return whether one command may gather `count` elements that have `size` bytes together."""

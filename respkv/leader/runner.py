@@ -251,6 +251,7 @@ class CommandRunner:
         if job.sought:
             self._host.scripts.texts.sought = job.sought
         may_block = job.restarts_left <= RESTARTS_MAX - RESTARTS_BEFORE_BLOCKING
+        keyspace.limits.begin_command(is_write=job.is_write)
         try:
             if self._store.elements.is_full:
                 self.check_room(job.run, job.keys)
@@ -274,6 +275,7 @@ class CommandRunner:
             self._internal_error(error)
             job.reply = INTERNAL_ERROR
         finally:
+            keyspace.limits.end_command()
             if may_block:
                 self._host.scripts.may_block = self._host.scripts.has_restarted = False
             if job.sought:

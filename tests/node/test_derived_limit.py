@@ -3,6 +3,7 @@
 import pytest
 
 from respkv.cluster.published import OVER_CGROUP, UNFINISHED
+from respkv.keyspace.limits import GATHERED_BYTES_MIN, TOO_LARGE
 from respkv.node.upkeep.persistence import STALL_S
 from tests.simulation.scene import Scene
 
@@ -35,6 +36,19 @@ def test_indexes_large_collections_and_scripts_may_exceed_it():
     script = "EVAL return#redis.call('KEYS','h*') 0"
     found, *counts = scene.ask(0, "FT.SEARCH i word7 NOCONTENT", "SORT list ALPHA STORE copy", "RPUSH list x", script)
     assert (found, counts) == ([1, b"h7"], [600, 601, 300])
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_read_that_the_kernel_would_kill_is_refused_but_no_write(nodes):
+    scene = derived(nodes=nodes)
+    assert scene.ask(0, *[f"RPUSH list {VALUE}" for _ in range(600)])[-1] == 600
+    for index in range(nodes):
+        assert scene.node(index).executor.limits.read_bytes_max == GATHERED_BYTES_MIN
+        scene.node(index).executor.limits.read_bytes_max = 100_000
+    (refusal,), (part,) = scene.ask(0, "LRANGE list 0 -1"), scene.ask(0, "LRANGE list 0 99")
+    assert (TOO_LARGE in str(refusal), len(part)) == (True, 100)
+    replies = scene.ask(0, "SORT list ALPHA STORE copy", "RENAME list other", "LTRIM other 0 0", "LLEN other")
+    assert replies == [600, b"OK", b"OK", 1]
 
 
 def test_writers_wait_for_a_stalled_disk(monkeypatch):
