@@ -18,7 +18,9 @@ FROM python:3.11-slim
 # The user is that of the Helm chart. Any other may write to /data too, for `docker run --user`.
 RUN apt-get update && apt-get install -y --no-install-recommends redis-tools && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 1000 --no-create-home respkv \
-    && install -d -o respkv -g respkv -m 1777 /data && install -d -o respkv -g respkv /etc/respkv
+    && install -d -o respkv -g respkv -m 1777 /data && install -d -o respkv -g respkv /etc/respkv \
+    && printf '#!/bin/sh\nexec respkv redis-server "$@"\n' > /usr/local/bin/redis-server \
+    && chmod 755 /usr/local/bin/redis-server
 COPY --from=build /usr/local/lib/python3.11/site-packages /usr/local/lib/python3.11/site-packages
 COPY --from=build /usr/local/respkv-compiled /usr/local/respkv-compiled
 COPY --from=build /usr/local/bin/respkv /usr/local/bin/

@@ -33,7 +33,7 @@ services:
     volumes: ["node1:/data"]
     configs: [&shared { source: respkv.conf, target: /etc/respkv/respkv.conf }, { source: node1, target: /etc/respkv/node.conf }]
     # Compose notices an edit of a label, but not of a config.
-    labels: { respkv.conf: *conf }
+    labels: { respkv.conf: *conf, node.conf: &node1 "#!since 0.11.0 cluster-announce-client-port 7001" }
     stop_grace_period: 30s
     healthcheck: { test: [CMD, respkv, ready, --conf, /etc/respkv/respkv.conf], interval: 10s, timeout: 10s, start_period: 60s }
   node2:
@@ -42,12 +42,14 @@ services:
     ports: ["${RESPKV_IP:-127.0.0.1}:7002:6379"]
     volumes: ["node2:/data"]
     configs: [*shared, { source: node2, target: /etc/respkv/node.conf }]
+    labels: { respkv.conf: *conf, node.conf: &node2 "#!since 0.11.0 cluster-announce-client-port 7002" }
   node3:
     <<: *node
     command: server /etc/respkv/respkv.conf --cluster-announce-ip node3
     ports: ["${RESPKV_IP:-127.0.0.1}:7003:6379"]
     volumes: ["node3:/data"]
     configs: [*shared, { source: node3, target: /etc/respkv/node.conf }]
+    labels: { respkv.conf: *conf, node.conf: &node3 "#!since 0.11.0 cluster-announce-client-port 7003" }
   # The figures of all nodes, for Prometheus: metrics:9121 from other containers, and 127.0.0.1:9121 from this machine.
   metrics:
     <<: *image
@@ -64,9 +66,9 @@ volumes: { node1: , node2: , node3: }
 
 configs:
   respkv.conf: { content: *conf }
-  node1: { content: "#!since 0.11.0 cluster-announce-client-port 7001" }
-  node2: { content: "#!since 0.11.0 cluster-announce-client-port 7002" }
-  node3: { content: "#!since 0.11.0 cluster-announce-client-port 7003" }
+  node1: { content: *node1 }
+  node2: { content: *node2 }
+  node3: { content: *node3 }
 
 secrets:
   secret.conf: { file: secret.conf }

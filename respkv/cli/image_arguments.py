@@ -8,7 +8,7 @@ from typing import Final
 
 IMAGE_VARIABLE: Final = "RESPKV_IMAGE_VOLUME"
 """The environment variable with which conf/Dockerfile names its volume. It is unset outside the image."""
-_OWN_OPTIONS: Final = frozenset({"--help", "--version"})
+_OWN_OPTIONS: Final = frozenset({"--help", "-h", "--version"})
 _SERVERS: Final = frozenset({"redis-server", "valkey-server"})
 _PROGRAMS: Final = frozenset({"sh", "bash", "python", "redis-cli", "redis-benchmark"})
 
@@ -24,9 +24,14 @@ def with_command(arguments: list[str], *, volume: str) -> list[str]:
     if first == "respkv":
         return rest
     if first in _SERVERS:
-        return ["server", *rest]
-    if first.startswith("--") and first not in _OWN_OPTIONS:
-        return ["server", first, *rest]
-    if first.endswith(".conf") or "/" in first:
-        return ["server", first if Path(first).exists() else str(Path(volume, first)), *rest]
+        return ["server", *_with_file_in(volume, rest)]
+    if (first.startswith("-") and first not in _OWN_OPTIONS) or first.endswith(".conf") or "/" in first:
+        return ["server", *_with_file_in(volume, [first, *rest])]
     return [first, *rest]
+
+
+def _with_file_in(volume: str, arguments: list[str]) -> list[str]:
+    """Look for the configuration file in the volume too, which is the working directory of the Redis image."""
+    if not arguments or arguments[0].startswith("-") or Path(arguments[0]).exists():
+        return arguments
+    return [str(Path(volume, arguments[0])), *arguments[1:]]

@@ -17,6 +17,8 @@ from tools.cluster.harness import ROOT
         ("redis-server --save 1 1", "server --save 1 1"),
         ("/etc/redis.conf --port 1", "server /etc/redis.conf --port 1"),
         ("redis.conf", "server /data/redis.conf"),
+        ("redis-server redis.conf", "server /data/redis.conf"),
+        ("-v", "server -v"),
         ("respkv status", "status"),
         *[(same, same) for same in ("server a.conf", "join node4:6379", "--help", "--version", "backup /b.rdb")],
     ],
@@ -42,6 +44,11 @@ def settings_for(arguments):
 def test_data_goes_to_the_volume_unless_its_place_is_mounted(given, used, monkeypatch):
     monkeypatch.chdir("/")
     assert settings_for(f"--dir {given}" if given else "").dir == used
+
+
+def test_so_does_the_log_file(monkeypatch):
+    monkeypatch.chdir("/")
+    assert [settings_for(f"--logfile {name}").logfile for name in ("a.log", "/a.log")] == ["/volume/a.log", "/a.log"]
 
 
 def test_clients_reach_all_addresses_but_nodes_are_told_what_they_were_told_before():

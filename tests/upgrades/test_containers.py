@@ -69,7 +69,7 @@ def test_a_pinned_image_of_0_8_0_obeys_its_own_directives(release, tmp_path):
 def test_a_service_of_the_compose_file_starts(release, commit, tmp_path):
     text = (ROOT / "conf" / "compose.yaml").read_text()
     (conf,) = re.findall(r"x-conf: &conf \|\n((?:  .*\n)+)", text)
-    (tmp_path / "node.conf").write_text(re.findall(r'node1: { content: "(.*)"', text)[0])
+    (tmp_path / "node.conf").write_text(re.findall(r'&node1 "(.*)"', text)[0])
     arguments = re.findall(r"command: (server .*)", text)[0].split()
     with running_container(release(commit), tmp_path, conf=conf, arguments=arguments) as node:
         assert node.ask("CONFIG", "GET", "maxmemory") == [b"maxmemory", b"%d" % (1 << 30)]

@@ -108,6 +108,11 @@ def check_containers(workspace: Workspace) -> None:
         project.shell(_node_by_node())
     found = {ask(engine, "CONFIG", "GET", "maxmemory", port=port)[1] for port in PORTS}
     expect("  it is in force", found, {b"%d" % (900 << 20)})
+    for old, new in ("7002", "7012"), ("7012", "7002"):
+        project.edit(f"client-port {old}", f"client-port {new}")
+        project.compose("up -d --wait node2")
+        found = ask(engine, "CONFIG", "GET", "cluster-announce-client-port", port=PORTS[1])[1]
+        expect("  so is an edit for one node", found, new.encode())
     for what, script in {
         "kill one": "kill node1; sleep 3; @ start",
         "pause one": "pause node1; sleep 9; @ unpause node1",

@@ -20,6 +20,7 @@ from tools.deployments.engine import Engine
 
 PASSWORD = "sesame"
 LOGIN = f"--requirepass {PASSWORD}"
+FEW_CAPABILITIES = "--cap-drop ALL --cap-add CHOWN --cap-add SETUID --cap-add SETGID"
 ADDED_BYTES_MAX = 270_000_000
 LIMIT_MB, DATA_BYTES, VALUE_BYTES = 400, 2 << 30, 10_000
 BATCH_COUNT = 100
@@ -92,6 +93,9 @@ def _check_arguments(engine: Engine) -> None:
         ("", f"server {LOGIN}", (USER, 0)),
         ("", f"redis-server --appendonly yes {LOGIN}", (USER, 0)),
         (secret, "/etc/redis.conf", (USER, 0)),
+        ("", f"sh -c 'exec redis-server {LOGIN} --logfile node.log'", (USER, 0)),
+        ("", f"{LOGIN} --dir /root/data", (USER, 1 << 1)),
+        (f"{logs} {FEW_CAPABILITIES}", f"{LOGIN} --logfile /logs/root.log", (0, 0b11000001)),
         ("--user 1234", LOGIN, (1234, 0)),
         ("--read-only", LOGIN, (USER, 0)),
         (f"--read-only --cap-drop ALL --user {USER}", f"server --bind 0.0.0.0 --dir /data/respkv {LOGIN}", (USER, 0)),
@@ -119,6 +123,12 @@ def _check_volumes(workspace: Workspace, engine: Engine) -> None:
                 wait_for(f"the {tag} image serves from {place}", partial(ask, engine, "PING"))
                 expect("  with the data of the last container", ask(engine, "INCR", "starts"), count)
                 expect("  as this user", _privileges(engine)[0], USER if tag == "new" else 0)
+    for count, tag in enumerate(["old", "new", "new"], start=1):
+        with _node(engine, f"-v few:/data {FEW_CAPABILITIES}", f"{earlier} --dir /data", image=f"respkv:{tag}"):
+            wait_for(f"the {tag} image serves with few capabilities", partial(ask, engine, "PING"))
+            expect("  with the data of the last container", ask(engine, "INCR", "starts"), count)
+    refusal = engine.shell("docker run --rm -v few:/data --cap-drop ALL respkv:new 2>&1 || true")
+    expect("without any, it names the remedy", f"start the container with `--user {USER}`" in refusal)
 
 
 def check_memory(workspace: Workspace) -> None:
