@@ -8,7 +8,7 @@ from itertools import chain
 
 from respkv.datatypes.comparison import Lack
 from respkv.datatypes.elements.directory import Directory
-from respkv.datatypes.elements.units import Unit
+from respkv.datatypes.elements.units import Page, Unit
 from respkv.node.restore import Restoration
 from respkv.repair.anti_entropy import collection_sync
 from respkv.simulation.features import Feature
@@ -56,6 +56,18 @@ def last_section() -> list[Patch]:
 def log_first() -> list[Patch]:
     """A start sums up the deltas of the log, without the rows that they change."""
     return [(Restoration, "_load", lambda self, key: self.store.partition(key))]
+
+
+@paged_bug("stored section is changed")
+def changed_in_place() -> list[Patch]:
+    """A change does not copy a section that has a row."""
+    own_unit = Directory._own_unit
+
+    def owned(self: Directory, page: Page) -> Unit:
+        unit = page.units[self._at]
+        return unit if unit.is_stored else own_unit(self, page)
+
+    return [(Directory, "_own_unit", owned)]
 
 
 @bug("undone change is not stored")
