@@ -19,7 +19,8 @@ TOO_MUCH: Final = "the reply or result would take more memory than client-output
 GATHERED_BYTES_MIN: Final = 16 << 20
 """A command may gather this much of a collection however low `maxmemory` is."""
 CGROUP_SHARE: Final = 4
-"""Without `maxmemory`, a read may gather this part of the cgroup's memory. It takes over three times as much."""
+"""Without `maxmemory`, a read may always gather the cgroup's limit divided by this. A larger one would not fit, because
+the collection and the copies for its reply take over three times its size."""
 FEW_ELEMENTS_MAX: Final = 256
 FEW_ELEMENTS_BYTES: Final = 65 << 20
 """A command may also gather this many elements of this length together, like a long string."""

@@ -73,7 +73,8 @@ def become_user(start: Start) -> list[str]:
 
 def _give_up_root(start: Start) -> list[str]:
     settings = start.settings
-    if not _permitted() >> _DAC_OVERRIDE & 1 and (refused := _refused(list(_needs(start)))):
+    may_override = _permitted() & (1 << _DAC_OVERRIDE)
+    if not may_override and (refused := _refused(list(_needs(start)))):
         raise PermissionError(f"that user has no access to {refused[0]}")
     for path in filter(os.path.isfile, [start.conf_file or "", *start.sources]):
         keep_open(path)
