@@ -13,6 +13,7 @@ is_node_id = re.compile(r"[0-9a-f]{40}").fullmatch
 ACTOR_BYTES = 8
 CLUSTER_BYTES = 16
 LINEAGE_BYTES = 8
+NO_NODE: NodeId = ""
 NO_CLUSTER = bytes(CLUSTER_BYTES)
 """The id of the cluster of a node that belongs to none yet."""
 

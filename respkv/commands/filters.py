@@ -243,7 +243,7 @@ def _place_of(part: Filter, offset: int) -> tuple[Layer, int] | None:
     return None
 
 
-@key_command("BF.SCANDUMP key iterator:integer", flags="readonly", group="bf")
+@key_command("BF.SCANDUMP key iterator:integer", flags="readonly", group="bf", needs_leader=True)
 def bf_scandump(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a chunk of a Bloom filter, and the iterator for the next one. The first and the last iterator are 0."""
     part = _existing(db, words[1])

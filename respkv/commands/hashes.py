@@ -70,21 +70,23 @@ def hmget(db: Keyspace, words: list[bytes]) -> bytes:
     return bulks(get_values(db, words[1], words[2:]), db.resp)
 
 
-@key_command("HGETALL key", flags="readonly", group="hash", since="2.0.0", instead="HSCAN")
+@key_command("HGETALL key", flags="readonly", group="hash", shows_order=True, since="2.0.0", instead="HSCAN")
 def hgetall(db: Keyspace, words: list[bytes]) -> bytes:
     """Reads a whole hash as a map. For a large one, HSCAN does that in pages."""
     check_whole(db, words, words[1], kind=HASH)
     return bulk_mapping(get_all(db, words[1]), db.resp)
 
 
-@key_command("HKEYS key", flags="readonly", group="hash", since="2.0.0", instead="HSCAN with NOVALUES")
+@key_command(
+    "HKEYS key", flags="readonly", group="hash", needs_leader=True, since="2.0.0", instead="HSCAN with NOVALUES"
+)
 def hkeys(db: Keyspace, words: list[bytes]) -> bytes:
     """Lists the names of a hash's fields, without their values."""
     check_whole(db, words, words[1], kind=HASH)
     return bulks(list(elements_of(db, words[1], HASH_KIND).cells))
 
 
-@key_command("HVALS key", flags="readonly", group="hash", since="2.0.0", instead="HSCAN")
+@key_command("HVALS key", flags="readonly", group="hash", needs_leader=True, since="2.0.0", instead="HSCAN")
 def hvals(db: Keyspace, words: list[bytes]) -> bytes:
     """Lists what a hash's fields hold, without their names."""
     check_whole(db, words, words[1], kind=HASH)
@@ -178,6 +180,7 @@ def hincrbyfloat(db: Keyspace, words: list[bytes]) -> bytes:
     "HRANDFIELD key [count:integer [WITHVALUES]]",
     flags="readonly",
     group="hash",
+    needs_leader=True,
     since="6.2.0",
     instead="HRANDFIELD with a smaller count",
 )
@@ -197,7 +200,13 @@ def hrandfield(db: Keyspace, words: list[bytes]) -> bytes:
     return array([array(pair) for pair in pairs]) if db.resp == 3 else mapping(pairs, 2)
 
 
-@key_command(f"HSCAN key cursor:integer {SCAN_OPTIONS} [NOVALUES]", flags="readonly", group="hash", since="2.8.0")
+@key_command(
+    f"HSCAN key cursor:integer {SCAN_OPTIONS} [NOVALUES]",
+    flags="readonly",
+    group="hash",
+    needs_leader=True,
+    since="2.8.0",
+)
 def hscan(db: Keyspace, words: list[bytes]) -> bytes:
     """Reads a hash page by page, as pairs of field and value. The cursor is 0 after the last page."""
     fields, cursor, names, wants_names = scan_names(db, words, HASH_KIND)

@@ -16,6 +16,7 @@ from __future__ import annotations
 from typing import Final
 
 import msgspec
+from xxhash import xxh3_128_digest
 
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
@@ -33,6 +34,11 @@ from respkv.versions.records import (
 
 CONFIRMED_BYTES_MIN: Final = 16 << 10
 """Confirming a shorter record saves nothing."""
+DIGEST_BYTES: Final = 16
+"""Every identity is longer."""
+digest_of: Final = xxh3_128_digest
+"""In a COMPARE, the digest of a whole record can stand for its identity. It also covers the order of the elements.
+0.10.0 takes it for an identity that differs from its own."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 

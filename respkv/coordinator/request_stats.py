@@ -44,6 +44,9 @@ class CoordinatorStatistics:
     blocking_repairs_total: int = 0
     blocking_repair_timeouts_total: int = 0
     speculative_reads_total: int = 0
+    copy_reads_total: int = 0
+    copy_reads_passed_on_total: int = 0
+    version_checks_total: int = 0
     keys: KeyStatistics = field(default_factory=KeyStatistics)
     writes_total: int = 0
     writes_refused_total: int = 0

@@ -75,6 +75,7 @@ class Route:
     __slots__ = (
         "_answering_count",
         "_sizes",
+        "confirmers",
         "consulted",
         "counting",
         "fallback_peers",
@@ -221,6 +222,10 @@ class Route:
         self.trusted_senders = frozenset(clean if self.local_confirms and not holders else ())
         """Replicas whose forwarded commands may need no version check (rule 6 of `leader.executor`). Empty while a
         replica may lack hinted writes."""
+        is_pair_enough = quorum.r == 2 and quorum.w <= 2 and quorum.r + quorum.w > quorum.n and not self.spare
+        self.confirmers = self.trusted_senders if is_pair_enough and not view.is_linearizable else frozenset()
+        """Replicas that are both a read quorum and a write quorum together with this node, so that it may read a
+        collection without the leader (see `node.clients.copy_reads`)."""
         # A fallback does not know what it lacks, so it has to ask a primary.
         self.instant_read = (
             self.local_read and me in self.primary_set and quorum.r <= 1 and quorum.pr <= 1 and me not in view.stale

@@ -427,7 +427,9 @@ def _change(parts: dict[int, Any], changed: dict[int, Any], gone: list[tuple[int
         if cell is None or version not in versions_in(cell):
             return False
         left = without(cell, [version])
-        if left is None:
+        if left is None and name in changed.get(kind, ()):
+            cells[name] = changed[kind].pop(name)  # It keeps its place, as on the leader.
+        elif left is None:
             del cells[name]
         else:
             cells[name] = left

@@ -19,6 +19,7 @@ from respkv.versions.records import (
     EXPIRY_AT,
     EXPIRY_STAMP_AT,
     FIRST_INTERVAL_END,
+    FLOOR_AT,
     FORM_AT,
     INTERVAL_AFTER_AT,
     INTERVAL_BYTES,
@@ -31,7 +32,10 @@ from respkv.versions.records import (
     STRING,
     VERSION_BYTES,
     context_end,
+    has_timer,
     have_same,
+    have_same_version,
+    is_collection,
     stamp_at,
 )
 
@@ -55,6 +59,27 @@ def last_interval(record: bytes, actor: bytes, actor_at: int) -> int:
             return at
         at -= INTERVAL_BYTES
     return 0
+
+
+def stamp_before_last_writes(identity: bytes, earlier: bytes) -> int:
+    """Compare the identity of a collection with another one, which may be malformed.
+
+    If that lacks only the last writes of the actor that wrote last, return that actor's last stamp in it. Otherwise
+    return 0.
+    """
+    if len(earlier) != len(identity) or not is_collection(identity) or not is_collection(earlier):
+        return 0
+    first = FIRST_INTERVAL_END if has_timer(identity) and has_timer(earlier) else INTERVALS_AT
+    at = last_interval(identity, identity, ACTOR_AT) + LAST_IN_INTERVAL_AT
+    is_earlier = (
+        at > first
+        and stamp_at(earlier, at) < stamp_at(identity, at)
+        and earlier[first:at] == identity[first:at]
+        and earlier[at + STAMP_BYTES :] == identity[at + STAMP_BYTES :]
+        and have_same_version(earlier, FLOOR_AT, identity, FLOOR_AT)
+        and earlier[EXPIRY_AT:INTERVALS_AT] <= identity[EXPIRY_AT:INTERVALS_AT]
+    )
+    return stamp_at(earlier, at) if is_earlier else 0
 
 
 def incremented_among_others(

@@ -53,6 +53,8 @@ class Facts(TypedDict, total=False):
     reads: bool
     may_replicate: bool
     shows_values: bool
+    needs_leader: bool
+    shows_order: bool
     lists_keys: bool
     covers_cluster: bool
     splits: bool
@@ -291,6 +293,7 @@ def at_leader(name: str) -> Callable[[AnyRun], AnyRun]:
         entry.run = run if entry.needs is None else _checked(entry.needs, run)
         if entry.where is Where.LEADER and entry.keys == FIRST:
             entry.quick = entry.run
+            entry.reads_any_copy = "readonly" in entry.flags and not entry.needs_leader
         return run
 
     return add

@@ -241,6 +241,14 @@ class CommandRunner:
         job.reply, job.events = b"".join(replies), events
         return [job]
 
+    def run_read(self, job: Job, bytes_max: int) -> list[Job]:
+        """Run a read outside a batch. Returns it, or a job for each call. Those without a reply have not run."""
+        if bytes_max > 0 and not self._load_queue.needs_sections(job.keys):
+            if job.joined:
+                return self._run_joined(job, bytes_max)
+            self.execute(job)
+        return [job]
+
     def execute(self, job: Job) -> None:
         """Call the function of a command."""
         PULSE.announce(len(job.words))

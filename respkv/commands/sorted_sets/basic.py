@@ -333,6 +333,7 @@ def zmpop(db: Keyspace, words: list[bytes]) -> bytes:
     "ZRANDMEMBER key [count:integer [WITHSCORES]]",
     flags="readonly",
     group="sorted-set",
+    needs_leader=True,
     since="6.2.0",
     instead="ZRANDMEMBER with a smaller count",
 )
@@ -344,7 +345,13 @@ def zrandmember(db: Keyspace, words: list[bytes]) -> bytes:
     return bulks(names) if len(words) == 3 else scored(_with_scores(members, names), db.resp)
 
 
-@key_command(f"ZSCAN key cursor:integer {SCAN_OPTIONS} [NOSCORES]", flags="readonly", group="sorted-set", since="2.8.0")
+@key_command(
+    f"ZSCAN key cursor:integer {SCAN_OPTIONS} [NOSCORES]",
+    flags="readonly",
+    group="sorted-set",
+    needs_leader=True,
+    since="2.8.0",
+)
 def zscan(db: Keyspace, words: list[bytes]) -> bytes:
     """Reads a sorted set page by page, as pairs of member and score. The cursor is 0 after the last page."""
     members, cursor, names, wants_names = scan_names(db, words, SORTED_SET_KIND)

@@ -13,6 +13,7 @@
 `failures`       finds the errors for which `close-on-timeout` closes a connection.
 `redirects`      sends cluster clients to other nodes.
 `dispatch`       runs a command here or on the leader of its key.
+`copy_reads`     reads a collection from this node's copy, which another replica confirms.
 `script_pipelines`  sends the pipelined scripts of a client to their leader together.
 `transaction_pipelines`  lets the pipelined transactions of a client be under way together.
 `mixes`          sends pipelines that change often between GET and SET to their leaders.

@@ -23,9 +23,10 @@ from typing import Final, NewType
 
 from respkv.config.database_directives import BY_KEY, Databases
 from respkv.config.settings import Settings
-from respkv.coordinator.batches import ReplySlot
+from respkv.coordinator.batches import CopyCheck, ReplySlot
 from respkv.databases import DATABASES, database_of, scope_of
 from respkv.ids import NodeId
+from respkv.leader.jobs import NO_ITEMS, Job
 
 Way = NewType("Way", str)
 """How a command reaches its keys. The way to a leader, which runs commands in their order, is `Way(leader)`."""
@@ -47,17 +48,39 @@ def in_batch_of_reads(sequence: int) -> Way:
     return Way(f"reads after {sequence}")
 
 
+class CopyRead:
+    """Reads of one key by one connection that wait for a copy check. Their way counts as that to the leader."""
+
+    __slots__ = ("check", "jobs", "order", "partition", "scope", "shows_order")
+
+    def __init__(self, job: Job, order: PipelineOrder, scope: bytes, *, check: CopyCheck, shows_order: bool) -> None:
+        self.jobs, self.partition = [job], job.partition
+        self.order = order
+        self.scope = scope
+        self.check = check
+        self.shows_order = shows_order
+
+    def take(self) -> list[Job]:
+        """Return the commands, which wait no longer."""
+        if self.jobs:
+            self.order.copy_reads.pop(self.scope, None)
+        jobs, self.jobs = self.jobs, NO_ITEMS
+        return jobs
+
+
 class PipelineOrder:
     """The ways of the pending commands of one connection. A `scope` argument can also be a single key.
 
     Other classes read its flags, but do not write them.
     """
 
-    __slots__ = ("_removals", "has_barrier", "has_ordered_gets", "has_removals", "ways")
+    __slots__ = ("_removals", "copy_reads", "has_barrier", "has_ordered_gets", "has_removals", "ways")
 
     def __init__(self) -> None:
         self.ways: dict[bytes, Way] = {}
         """By key and by scope. Only plain reads and writes use it directly, because a call costs as much as they do."""
+        self.copy_reads: dict[bytes, CopyRead] = {}
+        """By scope. Only `copy_reads` changes it."""
         self.has_barrier = False
         self.has_ordered_gets = False
         """Whether several pending GETs have one scope (rule 3)."""
