@@ -7,6 +7,7 @@ python tools/simulate.py --seeds 1:200 --linearizable     # short seeds with a l
 python tools/simulate.py --seeds 1:200 --regions          # short seeds with two or three regions
 python tools/simulate.py --seeds 1:200 --mixed            # seeds that draw all features, and how often pairs met
 python tools/simulate.py --seeds 1:200 --mixed --paged    # seeds of any kind, with mostly large collections
+python tools/simulate.py --seeds 1:200 --mixed --reads    # seeds of any kind, with mostly reads of collections
 python tools/simulate.py --seeds 1:200 --operator         # seeds in which an operator changes files and nodes
 python tools/simulate.py --seeds 1:200 --gray             # seeds with one gray failure, and checks while it lasts
 python tools/simulate.py --seeds 1:3 --gray --nodes 24    # the same on a large cluster (see also large_cluster.py)
@@ -52,7 +53,7 @@ from respkv.simulation.paging.paging_scenario import mostly_collections
 from respkv.simulation.pipelines import draw_pipelines
 from respkv.simulation.regions.region_scenario import draw_regions
 from respkv.simulation.scenario import Scenario
-from respkv.simulation.seeds import RARE, draw
+from respkv.simulation.seeds import RARE, draw, mostly_reads
 from respkv.simulation.verdict import Verdict, play
 from tools.seed_coverage import SEARCHES
 
@@ -128,6 +129,7 @@ def play_seed(seed: int, options: argparse.Namespace, *, keep_trace: bool = Fals
         scenario = draw(seed, nodes=options.nodes, forced=options.forced)
     scenario = enlarged(scenario, options.nodes) if (options.nodes or 0) > SMALL_NODES_MAX else scenario
     scenario = mostly_collections(scenario) if options.paged else scenario
+    scenario = mostly_reads(scenario) if options.reads else scenario
     scenario = replace(scenario, machines=()) if options.no_machines else scenario
     verdict = play(scenario.without_backups() if options.no_backups else scenario, keep_trace=keep_trace)
     return verdict, time.process_time() - started
@@ -320,6 +322,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--paged", action="store_true", help="let clients use mostly large collections, whose sections leave memory"
     )
+    parser.add_argument("--reads", action="store_true", help="let clients mostly read collections, from any replica")
     parser.add_argument("--no-backups", action="store_true", help="take no backups, whatever the seed says")
     parser.add_argument("--no-machines", action="store_true", help="name no machines, whatever the seed says")
     parser.add_argument(
@@ -341,6 +344,9 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         parser.error("--nodes, --with and --paged cannot be used with --operator: these seeds have no load")
     if (options.pipelines or options.waking or options.overload) and (options.forced or options.paged):
         parser.error("--with and --paged cannot be used with --pipelines, --waking or --overload")
+    has_own_load = options.pipelines or options.waking or options.overload or options.gray or options.operator
+    if options.reads and (has_own_load or options.linearizable):
+        parser.error("--reads can only be used alone, or with --mixed, --regions or --paged")
     if options.forced and options.regions:
         parser.error("--with cannot be used with --regions")
     if options.gray and (options.paged or (options.nodes or 3) < 3):

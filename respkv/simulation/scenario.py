@@ -191,6 +191,8 @@ class Scenario:
     groups: bool = False
     fields: bool = False
     """Whether clients also use hashes whose fields expire."""
+    reads_copies: bool = False
+    """Whether most commands are reads of collections, which any replica answers (see `seeds.mostly_reads`)."""
     consumers_wait: bool = False
     """Whether the consumers of groups use BLOCK."""
     workers_wait: bool = False
@@ -498,6 +500,7 @@ class Scenario:
                 "narrow_lanes",
                 "operates",
                 "paging",
+                "reads_copies",
                 "reaps",
                 "rules",
                 "strands_shard",

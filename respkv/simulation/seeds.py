@@ -419,6 +419,18 @@ def _with_transaction_pipelines(scenario: Scenario, rng: random.Random) -> Scena
     return replace(scenario, chains_transactions=True).configured(directives)
 
 
+def mostly_reads(scenario: Scenario) -> Scenario:
+    """Let clients mostly read a few collections, with settings that let replicas answer from their own copies."""
+    if scenario.kinds == ("collected",) or scenario.rules:
+        return scenario  # These need their own quorums.
+    directives = {"read-quorum": "quorum", "write-quorum": "quorum"}
+    if not scenario.regions and not scenario.features and not scenario.moves:
+        directives["replication-factor"] = "3"
+    if scenario.directives.get("appendfsync") == "always" and scenario.linearizable is None:
+        directives["appendfsync"] = "everysec"
+    return replace(scenario.configured(directives), reads_copies=True, keys=min(scenario.keys, 2))
+
+
 RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "operators": (0.03, _with_operator),
     "flapping": (0.03, _with_flapping),
@@ -441,6 +453,7 @@ RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "transaction pipelines": (0.02, _with_transaction_pipelines),
     "waiting consumers": (0.01, lambda scenario, _: replace(scenario, groups=True, consumers_wait=True)),
     "work queues": (0.01, lambda scenario, _: replace(scenario, workers_wait=True)),
+    "reads": (0.04, lambda scenario, _: mostly_reads(scenario)),
 }
 """Rare features: how often each occurs, and how it changes a scenario.
 

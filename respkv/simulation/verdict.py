@@ -173,6 +173,7 @@ def _check_at_rest(world: World, backups: Backups) -> Iterator[str]:
         yield from check(world)
     yield from backups.compare_at_rest()
     yield from groups.check_groups(world)
+    yield from elements.check_order_of_copies(world)
 
 
 def _play_alone(world: World, load: LinearizableLoad, backups: Backups, mortal: MortalKeys) -> Iterator[str]:

@@ -152,6 +152,9 @@ class Workload:
             choices[self._queue] = 200
         if scenario.fields:
             choices[self._field] = 16
+        if scenario.reads_copies and self._collections:
+            choices = {draw: weight / 4 for draw, weight in choices.items()}
+            choices |= {self._collection: 25, self._whole_collection: 75}
         if scenario.flushes:
             choices[lambda: [b"FLUSHALL"]] = RARE * (10 if scenario.paging else 1)
         if scenario.flushes and len(scenario.databases) > 1:
@@ -319,6 +322,14 @@ class Workload:
         adding, removing, popping, reading = COLLECTIONS[family]
         (chosen,) = rng.choices((adding, removing, popping or removing, reading, ENDING), (10, 3, 3, 4, 1))
         return self._fill(rng.choice(chosen), key)
+
+    def _whole_collection(self) -> list[bytes]:
+        """Read a collection with a command that needs no leader."""
+        family = self._rng.choice(self._collections + ["f"] * self._scenario.fields)
+        key = self._key(family)
+        if family in "hf":
+            return [b"SMEMBERS" if self._scenario.is_expiring_set(key) else b"HGETALL", key]
+        return self._fill(COLLECTIONS[family][-1][0], key)
 
     def _queue(self) -> list[bytes]:
         return self._fill(self._rng.choice(QUEUE), b"lq")

@@ -31,7 +31,7 @@ exec "$@"
 """
 """Links a new network namespace to that of its parent. The arguments are a name, an address and a command."""
 PUT = b'{"key": "cHJvYmU=", "value": "MQ=="}'
-PLAIN, LED, LINEARIZABLE = "respkv: GET, SET", "respkv: INCR", "respkv: linearizable"
+PLAIN, COPIED, LED, LINEARIZABLE = "respkv: GET, SET", "respkv: HGET", "respkv: INCR", "respkv: linearizable"
 IN_REGIONS, ON_DISK = "in two regions", "with more data than memory"
 """The variants of a system that some faults need."""
 COLD_KEYS, COLD_BYTES = 3000, 1000
@@ -130,6 +130,13 @@ def _plain(_: System, tag: str, machine: Machine) -> list[Target]:
     return [resp(node, "GET", node.name + tag), resp(node, "SET", node.name + tag, "value")]
 
 
+def _field(system: System, tag: str, machine: Machine) -> list[Target]:
+    """The client of the harmed machine changes the hash, so that the copies differ if a link is dead."""
+    if machine is system.machines[0]:
+        return [resp(machine[0], "HINCRBY", f"hash{tag}", "field", 1)]
+    return [resp(machine[0], "HGET", f"hash{tag}", "field")]
+
+
 def _linearizable(_: System, tag: str, machine: Machine) -> list[Target]:
     return [resp(machine[0], "INCR", f"counter{tag}", database=DATABASE)]
 
@@ -156,7 +163,7 @@ class Contender:
     variants: dict[str, Contender] = field(default_factory=dict)
 
 
-_COLUMNS: dict[str, Traffic] = {PLAIN: _plain, LED: _counter, LINEARIZABLE: _linearizable}
+_COLUMNS: dict[str, Traffic] = {PLAIN: _plain, COPIED: _field, LED: _counter, LINEARIZABLE: _linearizable}
 _COLD_COLUMNS = {
     **_COLUMNS,
     LED: _with_cold_keys(_counter, database=0),

@@ -9,7 +9,7 @@ Rule 2: The reply shows only writes that have two copies. So the own copy may be
 another node of this region, which has logged them before it sent them.
 Rule 3: An answer counts only if `Route.confirmers` has its sender, and this node has not paused since it asked.
 Rule 4: Copies can hold equal elements in different orders. So for a command that shows the order, the leader compares
-the whole record, and its order is adopted. Another replica stands in only while the leader does not answer.
+the whole record, and its order is adopted. Another replica stands in only while the leader is suspected.
 Rule 5: A read that is still here goes to the leader before the next command of its connection on the same key or scope.
 """
 
@@ -52,23 +52,14 @@ three nodes takes more CPU time than forwarding."""
 class _Check(CopyCheck):
     """A copy check with the reads that wait for it."""
 
-    __slots__ = ("_then", "is_cold", "reads")
+    __slots__ = ("_then", "is_cold", "reads", "shows_order")
 
     def __init__(self, route: Route, then: Callable[[_Check, NodeId, list[bytes]], None]) -> None:
         super().__init__(route)
         self._then = then
-        self.is_cold = False
-        """Whether its keys are on disk here. They probably are on the other replica too, and would delay others."""
+        self.is_cold = self.shows_order = False
+        """Keys on disk, and reads that wait for the leader, have their own checks, so that they delay no others."""
         self.reads: dict[bytes, list[CopyRead]] = {}
-
-    def add_read(self, read: CopyRead) -> None:
-        key = read.jobs[0].keys[0]
-        reads = self.reads.get(key)
-        if reads is None:
-            self.reads[key] = [read]
-            self.keys.append(key)
-        else:
-            reads.append(read)
 
     def end(self, peer: NodeId, records: list[bytes]) -> None:
         self._then(self, peer, records)
@@ -90,30 +81,26 @@ class CopyReads:
         """Let a read wait for a copy check. Returns False if it has to go to the leader."""
         if order.way_of(scope) is not None:
             return self._try_follow(job, order.copy_reads.get(scope), shows_order=shows_order)
-        coordinator, key = self._coordinator, job.keys[0]
+        table, elements, key = self._coordinator.table, self._store.elements, job.keys[0]
         partition = job.partition = self._executor.partition(key)
-        route, leader = coordinator.table.routes[partition], coordinator.table.first_live[partition]
-        if not route.confirmers or self._turn.sync_each_turn:
+        confirmers, leader, first = table.routes[partition].confirmers, table.first_live[partition], NO_NODE
+        if not confirmers or self._turn.sync_each_turn:
             return False
         record = self._store.held(partition, key)
-        if milliseconds(stamp_of(record)) >= self._turn.wall_ms - CHANGING_MS and self._store.elements.is_divided(key):
+        if milliseconds(stamp_of(record)) >= self._turn.wall_ms - CHANGING_MS and elements.is_divided(key):
             return False
-        needs_whole = shows_order and leader != coordinator.me
-        if needs_whole and not (leader in route.confirmers or leader in coordinator.table.suspects):
-            return False
-        if needs_whole and self._store.elements.travels_in_pieces(key, record):
-            return False
-        check = self._check_for(job, leader if needs_whole and leader in route.confirmers else NO_NODE)
-        read = order.copy_reads[scope] = CopyRead(job, order, scope, check=check, shows_order=shows_order)
-        check.add_read(read)
-        if needs_whole:
-            check.wholes[key] = ABSENT if is_identity(record) else record
+        if shows_order and leader != self._coordinator.me:
+            if elements.travels_in_pieces(key, record) or not (leader in confirmers or leader in table.suspects):
+                return False
+            first = leader if leader in confirmers else NO_NODE
+        read = order.copy_reads[scope] = CopyRead(job, order, scope, shows_order=shows_order)
+        self._ask(read, first, record)
         return True
 
     @staticmethod
     def _try_follow(job: Job, earlier: CopyRead | None, *, shows_order: bool) -> bool:
         """Let a read share the fate of an earlier one of its connection, if their check has not been sent yet."""
-        if earlier is None or earlier.check.sequence or not earlier.jobs or earlier.jobs[0].keys != job.keys:
+        if earlier is None or earlier.key != job.keys[0] or earlier.check is None or earlier.check.sequence:
             return False
         if shows_order and not earlier.shows_order:
             return False
@@ -121,22 +108,31 @@ class CopyReads:
         earlier.jobs.append(job)
         return True
 
-    def _check_for(self, job: Job, peer: NodeId) -> _Check:
-        """Return a check of this turn for a job's key that asks a certain replica, or any one for `NO_NODE`."""
-        route = self._coordinator.table.routes[job.partition]
-        is_cold = not self._coordinator.load_queue.is_clear(job.keys[0], job.partition)
+    def _ask(self, read: CopyRead, first: NodeId, record: bytes) -> None:
+        """Add a read to a check of this turn. `first` is the replica to ask, if that matters."""
+        coordinator, key = self._coordinator, read.key
+        is_cold = not coordinator.load_queue.is_clear(key, read.partition)
+        route = coordinator.table.routes[read.partition]
+        check = read.check = self._check_for(route, first, is_cold=is_cold, shows_order=read.shows_order)
+        if read.shows_order and coordinator.table.first_live[read.partition] != coordinator.me:
+            check.wholes[key] = ABSENT if is_identity(record) else record
+        reads = check.reads.get(key)
+        if reads is None:
+            check.reads[key] = [read]
+            check.keys.append(key)
+        else:
+            reads.append(read)
+
+    def _check_for(self, route: Route, first: NodeId, *, is_cold: bool, shows_order: bool) -> _Check:
         if self._unsent and self._unsent[0].sequence:
             self._unsent.clear()
         for check in self._unsent:
-            if (
-                check.route is route
-                and check.is_cold == is_cold
-                and (check.first == peer or not check.first or not peer)
-            ):
-                check.first = check.first or peer
+            is_alike = check.route is route and check.is_cold == is_cold and check.shows_order == shows_order
+            if is_alike and (check.first == first or not check.first or not first):
+                check.first = check.first or first
                 return check
         check = _Check(route, self._answered)
-        check.first, check.is_cold = peer, is_cold
+        check.first, check.is_cold, check.shows_order = first, is_cold, shows_order
         self._unsent.append(check)
         self._coordinator.reads.opened.append(check)
         return check
@@ -155,9 +151,9 @@ class CopyReads:
         waiting, check.reads = check.reads, {}
         for index, (key, reads) in enumerate(waiting.items()):
             if peer and load_queue.is_clear(key, reads[0].partition):
-                self._decide(reads, key, peer=peer, told=records[index])
+                self._decide(check, reads, peer=peer, told=records[index])
             elif peer and load_queue.has_room_for([key]):
-                decide = partial(self._decide, reads, key, peer=peer, told=records[index])
+                decide = partial(self._decide, check, reads, peer=peer, told=records[index])
                 load_queue.when_loaded([key], decide, len(records[index]))
             else:
                 for read in reads:
@@ -165,36 +161,36 @@ class CopyReads:
                         job.held_since = check.asked_at  # It does not get its whole time once more.
                     self.pass_on(read)
 
-    def _decide(self, reads: list[CopyRead], key: bytes, *, peer: NodeId, told: bytes) -> None:
+    def _decide(self, check: _Check, reads: list[CopyRead], *, peer: NodeId, told: bytes) -> None:
         """Run the reads of a key if another replica's record or version confirms the own copy."""
-        check, route = reads[0].check, self._coordinator.table.routes[reads[0].partition]
-        counts = peer in check.route.confirmers and peer in route.confirmers and check.asked_at >= self._turn.woke_at
-        told = check.wholes.get(key, told) if told == frames.SAME else told
+        counts = self._counts(check, peer, self._coordinator.table.routes[reads[0].partition])
+        told = check.wholes.get(reads[0].key, told) if told == frames.SAME else told
         for read in reads:
             if not counts or not read.jobs:
                 self.pass_on(read)
-            elif self._is_confirmed(read, key, peer=peer, told=told):
+            elif self._is_confirmed(read, peer=peer, told=told):
                 self._run(read)
             else:
-                self._go_on(read, peer=peer, told=told)
+                self._go_on(check, read, peer=peer, told=told)
 
-    def _is_confirmed(self, read: CopyRead, key: bytes, *, peer: NodeId, told: bytes) -> bool:
-        store, partition = self._store, read.partition
-        leader = self._coordinator.table.first_live[partition]
-        record = store.held(partition, key)
+    def _counts(self, check: _Check, peer: NodeId, route: Route) -> bool:
+        """Return whether an answer is valid by rule 3, given the present route."""
+        return peer in check.route.confirmers and peer in route.confirmers and check.asked_at >= self._turn.woke_at
+
+    def _is_confirmed(self, read: CopyRead, *, peer: NodeId, told: bytes) -> bool:
+        store, table, key = self._store, self._coordinator.table, read.key
+        record, leader = store.held(read.partition, key), table.first_live[read.partition]
         if not is_collection(record):
             return told == record or told == frames.VERSION + identity(record)
         if not read.shows_order or leader == self._coordinator.me:
             mine = identity(record)
             return told.startswith(mine) or self._is_ahead(mine, told)
-        if (peer != leader and not self._is_silent(leader, read.check)) or store.elements.travels_in_pieces(
-            key, record
-        ):
+        if (peer != leader and leader not in table.suspects) or store.elements.travels_in_pieces(key, record):
             return False
         if told == store.elements.whole(key, record):
             return True
         is_reordered = peer == leader and told.startswith(identity(record)) and not is_identity(told)
-        return is_reordered and is_well_formed(told) and store.adopt_order(partition, key, told)
+        return is_reordered and is_well_formed(told) and store.adopt_order(read.partition, key, told)
 
     def _is_ahead(self, mine: bytes, told: bytes) -> bool:
         """Return whether an identity has all writes of another, and further ones that rule 2 allows."""
@@ -204,9 +200,6 @@ class CopyReads:
         if coordinator.table.has_regions or have_same(mine, ACTOR_AT, self._actor, 0):
             return False
         return stamp_at(mine, 0) > self._actor_since and stamp_before_last_writes(mine, told) > 0
-
-    def _is_silent(self, leader: NodeId, check: CopyCheck) -> bool:
-        return leader in check.waiting or leader in self._coordinator.table.suspects
 
     def _run(self, read: CopyRead) -> None:
         """Run the commands of a read. What does not fit into this turn goes to the leader, which has a queue."""
@@ -228,9 +221,9 @@ class CopyReads:
                     executor.publish(call.events)
                 call.finish()
 
-    def _go_on(self, read: CopyRead, *, peer: NodeId, told: bytes) -> None:
+    def _go_on(self, check: _Check, read: CopyRead, *, peer: NodeId, told: bytes) -> None:
         """Continue a read whose copies differ. It waits for the leader only if that has just answered."""
-        table, check = self._coordinator.table, read.check
+        table = self._coordinator.table
         leader = table.first_live[read.partition]
         if leader == self._coordinator.me:
             # The answer may spare the version check, as a forwarded version does (rule 6 of `leader.executor`).
@@ -238,7 +231,7 @@ class CopyReads:
             for job in read.take():
                 job.sender, job.sender_version = sender, told
                 self._forwarding.run(job)
-        elif self._is_silent(leader, check):
+        elif leader in table.suspects or (leader in check.waiting and not read.shows_order):
             # A version check of this node gets the missing writes. A later write must not reach the leader first.
             read.order.note(read.scope, ALONE)
             for job in read.take():
@@ -247,10 +240,6 @@ class CopyReads:
                 except ClientError as error:
                     job.fail(error)
         elif leader not in check.asked and leader in table.routes[read.partition].confirmers:
-            # Its writes arrive before its answer.
-            read.check = self._check_for(read.jobs[0], leader)
-            read.check.add_read(read)
-            if read.shows_order:
-                read.check.wholes.setdefault(read.jobs[0].keys[0], ABSENT)
+            self._ask(read, leader, self._store.held(read.partition, read.key))  # Its writes precede its answer.
         else:
             self.pass_on(read)

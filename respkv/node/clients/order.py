@@ -51,14 +51,14 @@ def in_batch_of_reads(sequence: int) -> Way:
 class CopyRead:
     """Reads of one key by one connection that wait for a copy check. Their way counts as that to the leader."""
 
-    __slots__ = ("check", "jobs", "order", "partition", "scope", "shows_order")
+    __slots__ = ("check", "jobs", "key", "order", "partition", "scope", "shows_order")
 
-    def __init__(self, job: Job, order: PipelineOrder, scope: bytes, *, check: CopyCheck, shows_order: bool) -> None:
-        self.jobs, self.partition = [job], job.partition
+    def __init__(self, job: Job, order: PipelineOrder, scope: bytes, *, shows_order: bool) -> None:
+        self.jobs, self.key, self.partition = [job], job.keys[0], job.partition
         self.order = order
         self.scope = scope
-        self.check = check
         self.shows_order = shows_order
+        self.check: CopyCheck | None = None
 
     def take(self) -> list[Job]:
         """Return the commands, which wait no longer."""

@@ -7,6 +7,8 @@ Rule 2: an element that a request has certainly removed never comes back: removi
 The table of network cuts has one exception: a key that is written after an expiry which its writer did not know stays
 as that writer has it.
 Rule 3: two elements of a list or a stream have the same order for everybody, always.
+Rule 4: what a read has shown is shown by every later read, even if its write was not acknowledged. A read shows no
+element that its connection adds behind it.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from respkv.databases import shown
+from respkv.databases import database_of, shown
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.types import hyperloglog
 from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID
@@ -25,7 +27,16 @@ from respkv.datatypes.types.streams import Stream
 from respkv.datatypes.types.unexpired import Unexpired
 from respkv.resp.replies import blobs_in
 from respkv.simulation.checks.copies import newest_record, value_seen
-from respkv.simulation.checks.promises import SAME_MOMENT_S, is_done_before, is_exact, is_excused, is_fresh, may_be_lost
+from respkv.simulation.checks.promises import (
+    SAME_MOMENT_S,
+    follows,
+    is_done_before,
+    is_exact,
+    is_excused,
+    is_fresh,
+    may_be_lost,
+)
+from respkv.simulation.clients import Reader
 from respkv.simulation.history import END, EXPIRING, NEVER, WAITING, History, Outcome, Request, family_of
 from respkv.simulation.world import World
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, is_visible
@@ -53,7 +64,7 @@ REMOVING: Final = frozenset((b"SREM", b"HDEL", b"HGETDEL", b"ZREM", b"LREM"))
 """Commands that remove the element that is their last word."""
 POPPING: Final = frozenset((b"SPOP", b"ZPOPMIN", b"LPOP", b"RPOP"))
 CLEARING: Final = frozenset((b"DEL", b"GETDEL", b"SET", b"XTRIM"))
-READING: Final = frozenset((b"SMEMBERS", b"HKEYS", b"ZRANGE", b"LRANGE", b"XRANGE"))
+READING: Final = frozenset((b"SMEMBERS", b"HKEYS", b"HGETALL", b"ZRANGE", b"LRANGE", b"XRANGE"))
 GIVING_TTL: Final = frozenset((b"HSETEX", b"HPEXPIRE", b"HGETEX", b"SADDEX", b"SPEXPIRE"))
 PERSISTING: Final = frozenset((b"HPERSIST", b"SPERSIST"))
 
@@ -101,7 +112,7 @@ class Story:
         elif command in READING:
             if isinstance(reply, list):
                 names = [fields[0] for _, fields in reply] if command == b"XRANGE" else reply
-                self.reads.append((request, names))
+                self.reads.append((request, names[::2] if command == b"HGETALL" else names))
         elif command in WAITING:
             self._note_wait(request, slack_s=slack_s, is_healthy=is_healthy)
         elif request.outcome is Outcome.REFUSED or (is_done and reply in (0, None, [], [None])):
@@ -228,6 +239,8 @@ def check_elements(world: World) -> Iterator[str]:
             yield from _check_order(key, [*story.reads, end])
         yield from _check_pops(world, key, story)
         yield from _check_reads(world, key, story)
+        if family in FAMILIES:
+            yield from _check_later_reads(world, key, story)
 
 
 def _check_end(world: World, key: bytes, story: Story, held: set[bytes]) -> Iterator[str]:
@@ -293,3 +306,42 @@ def _check_reads(world: World, key: bytes, story: Story) -> Iterator[str]:
                 and not is_excused(world, added, by=request.replied)
             ):
                 yield f"{key!r}: an acknowledged element was not read: {name!r} by {request} after {added}"
+
+
+def _check_later_reads(world: World, key: bytes, story: Story) -> Iterator[str]:
+    """Check rule 4."""
+    shown_by: dict[tuple[str, bytes], Request] = {}
+    reads = [(request, set(names)) for request, names in story.reads if not request.cut]
+    for request, names in sorted(reads, key=lambda read: read[0].replied):
+        for name in sorted(names & story.added.keys()):
+            shown_by.setdefault((request.region, name), request)
+            if follows(story.added[name], request):
+                yield f"{key!r}: a write has overtaken a read of its connection: {story.added[name]}, and {request}"
+    for request, names in reads:
+        if not world.scenario.within(request.region).reads_are_monotonic or world.scenario.loses_data:
+            continue
+        for (region, name), earlier in shown_by.items():
+            if (
+                region == request.region
+                and name not in names
+                and earlier.replied < request.invoked
+                and not story.may_be_removed(name, by=request.replied)
+                and not is_excused(world, story.added[name], by=request.replied)
+            ):
+                yield f"{key!r}: an element was read, and then no more: {name!r} by {earlier}, but not by {request}"
+
+
+def check_order_of_copies(world: World) -> Iterator[str]:
+    """Check that all nodes of a region show the elements of a hash or a set in the leader's order."""
+    if not world.scenario.reads_copies or any(quorum.r == 1 for quorum in world.scenario.all_quorums):
+        return
+    for key in sorted(key for key in stories(world.history, slack_s=0.0) if family_of(key) in {b"h", b"t"}):
+        replies: dict[str, object] = {}
+        for process in world.gateways() if world.scenario.regions else world.present:
+            reader = Reader(world, process)
+            reader.select(database_of(key))
+            (reply,) = reader.ask([b"HGETALL" if family_of(key) == b"h" else b"SMEMBERS", shown(key)])
+            reader.close()
+            first = replies.setdefault(process.region, reply)
+            if isinstance(reply, list) and isinstance(first, list) and reply != first and set(reply) == set(first):
+                yield f"{key!r}: n{process.index} shows another order than an earlier node: {reply}, not {first}"
