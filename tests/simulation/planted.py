@@ -47,6 +47,7 @@ from tests.linearizable import test_linearizable_leaders as leaders
 from tests.linearizable import test_shard_rules as shard_rules
 from tests.linearizable import test_shard_switches as shard_switches
 from tests.node import test_caches_with_faults as test_caches
+from tests.node import test_copy_reads as copied
 from tests.node import test_endings as endings
 from tests.node import test_expiry_in_outages as outages
 from tests.node import test_gaps, test_joining, test_rings, test_shortcuts, test_sweeps, test_unloaded_keys
@@ -79,6 +80,7 @@ from tests.simulation.bugs import (
     clocks,
     cold_keys,
     copies,
+    copy_reads,
     databases,
     decided_copies,
     direct_rows,
@@ -122,6 +124,7 @@ FILES = (
     clocks,
     cold_keys,
     copies,
+    copy_reads,
     databases,
     decided_copies,
     direct_rows,
@@ -168,6 +171,21 @@ def _with_monkeypatch(test: Callable[..., None], *arguments: object) -> None:
 
 
 SCENES: dict[str, Callable[[], None]] = {
+    "copy needs no confirmation": partial(copied.test_a_read_sees_a_write_that_its_node_has_missed, "HSET % f 2", b"2"),
+    "read joins a check that was sent": copied.test_a_read_does_not_use_an_answer_that_is_older_than_itself,
+    "own write counts as two copies": partial(copied.test_what_a_read_has_shown_outlives_the_leader, "leader"),
+    "former actor is another node": copied.test_a_write_of_another_region_needs_two_copies_in_this_one,
+    "copy changes after its check": copied.test_the_leader_shows_no_write_that_has_run_since_it_asked,
+    "failed write spares the check": partial(copied.test_what_a_read_has_shown_outlives_the_leader, "forwarded"),
+    "replica without its hints confirms": copied.test_a_read_sees_writes_that_two_returned_replicas_lack,
+    "answer crosses a gap": copied.test_an_answer_does_not_count_after_a_gap,
+    "order of the own copy": copied.test_all_nodes_give_the_reply_of_the_leader,
+    "slow leader loses its order": partial(
+        copied.test_a_hash_has_the_order_of_its_leader_even_if_that_is_slow, 3, 0.08
+    ),
+    "write overtakes a read of the own copy": partial(
+        copied.test_a_write_does_not_overtake_the_reads_of_its_pipeline, "HSET % f 2", 0.005
+    ),
     "absent newcomer counts": rare_rings.test_writes_stop_counting_on_a_newcomer_that_is_away,
     "absent node merged": test_absences.test_node_that_was_away_for_too_long_is_rebuilt_and_brings_nothing_back,
     "accepted ring ignored": test_rare_orders.test_a_ring_that_only_its_proposer_knows_is_the_next_one_on_all_nodes,
