@@ -46,10 +46,10 @@ def test_a_resumed_run_plays_each_seed_once_and_reports_all_failures(tmp_path):
     assert run(tmp_path, "5", "--first", "100").returncode == 1
     with next(tmp_path.glob("*.jsonl")).open("a") as journal:
         journal.write('{"place":5,"se')
-    done = run(tmp_path, "30")
-    assert (done.returncode, seeds_in(tmp_path)) == (1, list(range(100, 130)))
+    done = run(tmp_path, "36")
+    assert (done.returncode, seeds_in(tmp_path)) == (1, list(range(100, 136)))
     table, failures = done.stdout.split("\n\n")
-    assert [line.split()[-3] for line in table.splitlines()[1:]] == ["2"] * 15 + ["30"]
+    assert [line.split()[-3] for line in table.splitlines()[1:]] == ["2"] * 18 + ["36"]
     assert failures.splitlines()[1:] == [
         ".venv/bin/python tools/simulate.py --gray --seed 103 -v",
         "    its process has ended: Killed",

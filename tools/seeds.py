@@ -50,15 +50,15 @@ KINDS = (
     "--operator",
     "--pipelines",
     "--overload",
-    "--reads",
-    "--mixed --reads",
-    "--regions --reads",
     "--paged",
     "--mixed --paged",
     "--mixed --with 'change streams'",
     "--linearizable --with shards",
     "--with fields",
     "--with backups",
+    "--reads",
+    "--mixed --reads",
+    "--regions --reads",
 )
 """Options of `simulate.py`. The seeds take turns among them."""
 FRESH_SEEDS = range(10**6, 10**9)

@@ -424,6 +424,13 @@ def test_hits_misses_and_their_events_count_once() -> None:
     assert (sum(each.hits_total for each in counts), sum(each.misses_total for each in counts)) == (3, 1)
 
 
+def test_last_describes_the_read() -> None:
+    scene, key = scene_with_hash()
+    words = scene.ask(NEAR, f"HGET {key} f", "RESPKV LAST")[1]
+    last = dict(zip(words[::2], words[1::2], strict=True))
+    assert (last[b"kind"], last[b"needed"], last[b"answered"], last[b"keys"]) == (b"read", 2, 2, 1)
+
+
 def test_fields_expire_by_the_clock_of_the_node_that_reads() -> None:
     scene, key = scene_with_hash()
     assert scene.ask(LEADER, f"HSET {key} g 1", f"HPEXPIRE {key} 200 FIELDS 1 f")[1] == [1]
