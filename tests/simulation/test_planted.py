@@ -23,6 +23,7 @@ from tests.simulation.planted import (
 SHOWN_BY = {
     "acknowledgement forgotten": 2,
     "clock not absorbed": 1,
+    "copy needs no confirmation": 4,
     "delta taken for the whole": 1,
     "fallback copy stays": 1,
     "feed misses collections": 1,
@@ -39,6 +40,7 @@ SHOWN_BY = {
     "total counted twice": 1,
     "tree misses repairs": 1,
     "uncached taken for absent": 1,
+    "write overtakes a read of the own copy": 4,
 }
 SEEDS_MAX = 12
 """Every change of the node changes what a seed does, so the next seeds are tried as well."""
