@@ -83,9 +83,9 @@ def early_note() -> list[Patch]:
     """The note at the end of a turn has the backlog of its beginning."""
     turn, take_checkpoint, early = Node.turn, ChangeStreams.take_checkpoint, dict[ChangeStreams, Changes]()
 
-    def remembering(self: Node, *arguments: Any) -> Any:
+    def remembering(self: Node, *arguments: Any, **options: Any) -> Any:
         early[self.change_streams] = self.change_streams.backlog.summary(CHECKPOINT_BYTES_MAX)
-        return turn(self, *arguments)
+        return turn(self, *arguments, **options)
 
     def outdated(self: ChangeStreams) -> tuple[int, bytes]:
         take_checkpoint(self)

@@ -7,13 +7,19 @@ from respkv.datatypes.collection import Collection
 from respkv.keyspace.endings import Endings
 from respkv.leader.notifications import Notifications
 from respkv.regions.arrivals import FarArrivals
+from respkv.versions.records import FOREVER
 from tests.simulation.bug import Patch, bug
 
 
 @bug("expiry removed with a new version")
 def expiry_removed_with_a_new_version() -> list[Patch]:
     """An expired key ends as with one leader. That wins over the EXPIRE of its next life in another region."""
-    return [(Collection, "end_at", lambda self, stamp, version: self.clear(version))]
+
+    def end_at(self: Collection, stamp: int, version: bytes) -> None:
+        self.clear(version)
+        self.set_expiry(version, FOREVER)
+
+    return [(Collection, "end_at", end_at)]
 
 
 @bug("floor rises while a region is away")
