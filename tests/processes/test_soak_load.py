@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tools.cluster.harness import running_cluster, wait_until
+from tools.soaking.bursts import Bursts
 from tools.soaking.dataset import KINDS
 from tools.soaking.load import CLOSED, Client, Tally
 from tools.soaking.rounds import Rounds
@@ -56,3 +57,10 @@ def test_all_reads_are_right_during_a_round(tmp_path):
         assert tally.errors[CLOSED] > 0
         wait_until("the shipper is measured", lambda: measure_node(cluster[0])["children MB"] > 0)
         assert measure_node(cluster[0]).keys() == TOLERANCES.keys()
+
+
+def test_a_burst_gets_all_its_replies(tmp_path):
+    bursts = Bursts()
+    with running_cluster(tmp_path, count=1) as cluster:
+        bursts.play(cluster.nodes)
+    assert bursts.failures == []
