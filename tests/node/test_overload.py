@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from dataclasses import replace
 from functools import partial
 from random import Random
@@ -16,10 +17,11 @@ from respkv.keyspace.database_limits import DatabaseLimits
 from respkv.leader import executor
 from respkv.node.clients.cpu_delays import BACKLOG
 from respkv.simulation.clients import Reader
-from respkv.simulation.floods import flood_scenario
+from respkv.simulation.floods import LINEARIZABLE, flood_scenario, play_flood
 from respkv.simulation.overload import Overload
 from respkv.simulation.scenario import Flood
 from respkv.simulation.verdict import play
+from respkv.simulation.world import World
 from tests.simulation.scene import Scene, both_ways
 from tests.support.harness import packed
 
@@ -86,6 +88,14 @@ FEW_CLIENTS = Flood(database=0, connections=6, depth=300, work_s=1.0, is_spread=
 @pytest.mark.parametrize("flood", [PIPELINES, SINGLE_COMMANDS, SPREAD, FEW_CLIENTS], ids=str)
 def test_a_flood_only_slows_its_own_clients_down(flood):
     assert play(replace(flood_scenario(flood), load_s=3.0)).violations == []
+
+
+def test_the_clients_of_a_leader_get_their_share_while_all_commands_wait_for_its_disk():
+    scenario = flood_scenario(Flood(database=LINEARIZABLE, connections=1200, depth=1, work_s=0.47))
+    world = World(replace(scenario.configured({"maxmemory": "50000"}), memtable_bytes=1 << 14))
+    assert list(play_flood(world)) == []
+    counts = Counter(each.node for each in world.history.requests if each.words[0] == b"RPUSH")
+    assert min(counts.values()) > 0.75 * max(counts.values())
 
 
 def longest_of_five(client):

@@ -61,7 +61,9 @@ class CpuDelays:
         """Ask the peers that have answered the last probe."""
         table, me = self._coordinator.table, self._coordinator.me
         self.interval_s = max(INTERVAL_MIN_S, len(self._links) / PROBES_PER_S_MAX)
-        self._note(me, self._late_s + self._backlog_s())
+        # A probe arrives at a random time, so it waits half as long as the first arrival of a turn. A leader that
+        # judged itself by the longest wait would admit fewer commands than its peers do.
+        self._note(me, self._late_s / 2 + self._backlog_s())
         self._late_s = 0.0
         self._usual_s = self._wait_at(me)
         for peer in sorted(self._links):
