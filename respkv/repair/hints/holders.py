@@ -1,8 +1,8 @@
 """Find out which nodes may hold hints for replicas that have returned. Pure.
 
-After a restart or a network partition, a replica lacks the writes that other nodes keep for it as hints. Until they are
-delivered, R replicas may all lack an acknowledged write. A command that reads a key before it writes it therefore also
-asks the nodes that may hold such hints.
+After a restart, a network partition or a time with a full disk, a replica lacks the writes that other nodes keep for it
+as hints. Until they are delivered, R replicas may all lack an acknowledged write. A command that reads a key before it
+writes it therefore also asks the nodes that may hold such hints.
 
 Rule 1: nodes are asked directly, because gossip is late and shortens long lists.
 Rule 2: as long as any node cannot reach a replica, new hints for it may be stored anywhere. So all nodes count as
@@ -53,6 +53,7 @@ class HintHolders:
         self._on_change = on_change
         self._members: frozenset[NodeId] = frozenset()
         self._usable: frozenset[NodeId] = frozenset()
+        self._refusing: frozenset[NodeId] = frozenset()
         self._doubted: frozenset[NodeId] = frozenset()
         """Nodes that some node could not reach in the last round."""
         self._is_asking = False
@@ -60,14 +61,14 @@ class HintHolders:
         self.holders: Mapping[NodeId, frozenset[NodeId]] = {}
         """For each live node that may lack writes: the nodes that may hold hints for it."""
 
-    def see(self, members: frozenset[NodeId], usable: frozenset[NodeId]) -> None:
-        """Record which nodes are reachable now. If one has returned, start polling."""
+    def see(self, members: frozenset[NodeId], usable: frozenset[NodeId], *, refusing: frozenset[NodeId]) -> None:
+        """Record which nodes are reachable now, and which of them store no writes. If one is back, start polling."""
         self._members = members
-        if usable - self._usable - {self._me}:
+        if usable - self._usable - {self._me} or usable & (self._refusing - refusing):
             self._doubted = usable
             self._due = self._turn.now
             self.holders = dict.fromkeys(usable, usable - {self._me})
-        self._usable = usable
+        self._usable, self._refusing = usable, refusing
 
     def tick(self) -> None:
         self._due = math.inf

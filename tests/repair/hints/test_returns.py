@@ -43,6 +43,21 @@ def test_incr_append_and_del_see_writes_that_two_returned_replicas_lack(*, are_c
         assert scene.ask(index % 2, f"INCR {name}", f"APPEND a{{{name}}} 1", f"DEL d{{{name}}}") == [1001, 5, 1]
 
 
+@pytest.mark.slow
+def test_incr_sees_writes_that_its_leader_has_refused_with_a_full_disk() -> None:
+    # Only a node that had been unreachable counted as returned.
+    slow = {"handoff-rate-min": "1024", "handoff-rate-max": "1024"}
+    scene = Scene(nodes=3, directives={"replication-factor": "2", "read-quorum": "1", **slow})
+    key, full = scene.key_of(primary=0), scene.process(0)
+    full.press(free_bytes=0)
+    scene.wait_until(lambda: scene.node(1).executor.leader_of(key.encode()) != full.me, step_s=0.1)
+    names = [f"{{{key}}}{number}" for number in range(300)]
+    assert scene.ask(1, *(f"SET {name} 1000" for name in names)) == [b"OK"] * len(names)
+    full.press(free_bytes=1 << 40)
+    scene.wait_until(lambda: scene.node(1).executor.leader_of(key.encode()) == full.me, step_s=0.01)
+    assert scene.ask(1, *(f"INCR {name}" for name in names)) == [1001] * len(names)
+
+
 def return_beside_a_silent_replica() -> tuple[Scene, str]:
     """Cut off n0 silently, and reset the link between n1 and n2. Returns the scene, and a key that n1 leads."""
     scene = Scene(nodes=3)
