@@ -300,6 +300,8 @@ class GrayRun:
         is_linearizable = database == self._linearizable
         if is_linearizable and self._scenario.gray == "split-regions":
             return  # The clients may be without a majority.
+        if self._have_all_clocks_leapt():
+            return  # Nodes that follow late reset their links. `_check_service` limits how long errors last.
         requests = [request for request in self._requests(database) if request.node != self._victim.index]
         patience_s = WAIT_TIMEOUTS * self._world.settings.request_timeout / 1000
         yield from early_errors(requests, is_linearizable=is_linearizable, patience_s=patience_s)
