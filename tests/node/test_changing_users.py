@@ -212,6 +212,23 @@ def test_a_node_that_was_cut_off_closes_a_revoked_login_before_later_messages(ru
 
 
 @pytest.mark.slow
+def test_a_read_gets_no_reply_that_arrives_in_the_turn_that_has_closed_its_client() -> None:
+    """A revocation that a node has missed arrives just ahead of the data, and so often in the same turn."""
+    scene = with_app()
+    intruder, operator = Listener(scene, LONE), Listener(scene, LONE)
+    assert intruder.call("AUTH app old", "SET k secret") == [b"OK", b"OK"]
+    for other in (0, 1):
+        scene.process(other).stop(0.02)
+    intruder.send([[b"GET", b"k"]])
+    scene.run(0.005)
+    scene.process(LONE).stop(0.03)
+    operator.send([[b"CLIENT", b"KILL", b"USER", b"app"]])
+    scene.run(0.2)
+    assert b"secret" not in intruder.replies
+    assert not intruder.is_open
+
+
+@pytest.mark.slow
 def test_a_node_that_was_cut_off_closes_the_certificate_login_of_a_user_that_is_off() -> None:
     scene = with_app()
     assert scene.ask(0, f"ACL SETUSER machine on {ALL}", f"ACL SETUSER kept on >old {ALL}") == [b"OK"] * 2
