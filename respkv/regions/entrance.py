@@ -32,7 +32,7 @@ from respkv.ids import NodeId
 from respkv.repair.anti_entropy.far_exchange import OnStored
 from respkv.transport import frames
 from respkv.transport.steps import Steps, Until
-from respkv.versions.records import VERSION_BYTES, floor_of, has_dropped_value, is_collection
+from respkv.versions.records import VERSION_BYTES, expiry_of, floor_of, has_dropped_value, is_collection
 
 TOO_OLD: Final = "a record may be older than a forgotten tombstone"
 NEEDS_WHOLE: Final = "a key has expired here, so all of it is needed"
@@ -235,7 +235,8 @@ class Entrance:
             key, record = pairs[2 * index], pairs[2 * index + 1]
             if is_collection(record):
                 held = store.held(partition, key)
-                if outlives(record, held) or (has_dropped_value(held) and floor_of(record) < held[:VERSION_BYTES]):
+                may_lack_value = has_dropped_value(held) and expiry_of(held) is not None
+                if outlives(record, held) or (may_lack_value and floor_of(record) < held[:VERSION_BYTES]):
                     found.add(key)
                 elif outlives(held, record):
                     # The merge ignores the expired record, but the other region may still cancel its expiry.

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from respkv.node.upkeep.caches import SLACK_BYTES_MIN
-from respkv.versions.records import holds_value
+from respkv.versions.records import expiry_of, holds_value
 from tests.simulation.listener import Listener
 from tests.simulation.scene import Scene
 
@@ -259,3 +261,14 @@ def test_a_region_gets_back_the_element_that_it_has_discarded_with_its_expired_c
     scene.mend(*delayed)
     scene.run(5)
     assert [scene.ask(index, "SMISMEMBER k eu ap") for index in range(3)] == [[[1, 1]]] * 3
+
+
+@pytest.mark.slow
+def test_another_region_takes_the_increment_of_a_deleted_number_whose_expiry_has_ended():
+    """It asked for the whole key, as if it had dropped a value on expiry, and the client got -TIMEOUT."""
+    scene = Scene(regions="eu us", directives={"write-regions": "all", "tombstone-grace": "2"})
+    assert scene.ask(0, "SET k 0 EX 100000", "DEL k") == [b"OK", 1]
+    records = [partial(scene.node(index).store.get, b"k") for index in (0, 1)]
+    scene.wait_until(lambda: all(record() and expiry_of(record()) is None for record in records), step_s=0.05)
+    assert scene.ask(0, "INCR k") == [1]
+    assert scene.ask(1, "GET k", "TTL k") == [b"1", -1]
