@@ -25,6 +25,7 @@ GROUPS: Final = DATABASES + SHARDS_MAX
 PREFIX_START: Final = b"\xf7\x9c\x1e\xd4\x83\xb6\x0b\xe9"
 """Random bytes. No text in UTF-8 has the first one, so comparing it is nearly always enough."""
 _FIRST_BYTE: Final = 0xF7
+_BRACE: Final = 0x7B
 NUMBER_AT: Final = 8
 PREFIX_BYTES: Final = 9
 _LINEARIZABLE: Final = 0x10
@@ -129,9 +130,11 @@ def scope_of(key: bytes) -> bytes:
     """
     if is_single_leader(key):
         return key[:PREFIX_BYTES]
+    if _BRACE not in key:  # When compiled, this is ten times as fast as `find`.
+        return b""
     start = key.find(b"{")
-    end = key.find(b"}", start) if start >= 0 else 0
-    return key[start : end + 1] if start >= 0 and end > start + 1 else b""
+    end = key.find(b"}", start)
+    return key[start : end + 1] if end > start + 1 else b""
 
 
 def database_of(key: bytes) -> int:

@@ -109,7 +109,7 @@ class Lanes:
         """Return whether commands may begin without a grant, given the name of the first. Call it before they do."""
         window = session.counted_in
         if window is None or not session.counted or window.is_retired:
-            window = session.counted_in = self._window_of(name)
+            window = session.counted_in = self._windows.get(name) or self._window_of(name)
             session.counted = 0
         if window.room <= 0:
             self._check(session, window)

@@ -206,9 +206,10 @@ class Persistence:
             self._is_unsynced = True
             self.appends_count += 1
         self._sync(out)
-        self._freeze(out)
-        self._unload()
-        self._load_queue.end_turn(turn.now, is_crowded=self._settings.memory_budget > 0 and self._is_crowded())
+        budget = self._settings.memory_budget
+        self._freeze(out, has_budget=budget > 0)
+        self._unload(budget)
+        self._load_queue.end_turn(turn.now, is_crowded=budget > 0 and self._is_crowded())
 
     def _is_crowded(self) -> bool:
         """Return whether so many records could not be unloaded yet that further loads have to slow down."""
@@ -233,7 +234,7 @@ class Persistence:
             self._next_sync = turn.now + SYNC_INTERVAL_S
             self._is_unsynced = False
 
-    def _freeze(self, out: Departures) -> None:
+    def _freeze(self, out: Departures, *, has_budget: bool) -> None:
         store = self._store
         # A node that has lost its ring does not know `ring-size` yet, and so not the partitions of its rows.
         has_ring = self._coordinator.table.ring.epoch > 0
@@ -242,7 +243,7 @@ class Persistence:
             and store.frozen is None
             and (
                 (self._log_bytes > 0 and self._is_log_full())
-                or (self._settings.memory_budget > 0 and (self._is_full_of_sections() or self._is_full_of_changes()))
+                or (has_budget and (self._is_full_of_sections() or self._is_full_of_changes()))
                 or (self._turn.now >= self._delete_at and self._has_space_to_free())
             )
         ):
@@ -270,9 +271,9 @@ class Persistence:
         )
         return store.dirty.removed_bytes > removed_bytes_max or collection_freeze.has_rows_to_delete(store.elements)
 
-    def _limit_sections(self) -> None:
+    def _limit_sections(self, maxmemory: int) -> None:
         """Tell the section cache what the next turn may read."""
-        store, maxmemory, elements = self._store, self._settings.memory_budget, self._store.elements
+        store, elements = self._store, self._store.elements
         if not elements.stored.is_paging:
             if 0 < maxmemory < 2 * elements.large_bytes:
                 self._want_pages()
@@ -299,8 +300,8 @@ class Persistence:
         limit = max(self.limit.bytes_max(), store.elements.pinned_bytes()) + memtable_bytes(settings)
         return store.used_bytes > limit and store.dirty.count() + store.elements.unstored_bytes > 0
 
-    def _unload(self) -> None:
-        store, memory_bytes_max = self._store, self._settings.memory_budget
+    def _unload(self, budget: int) -> None:
+        store = self._store
         if self._turn.now >= self._pack_at:
             self._is_packing = not store.elements.pack_unused(CELLS_PACKED_PER_TURN, store.add_packed)
             self._pack_at = self._turn.now + (PACK_PAUSE_S if self._is_packing else PACK_INTERVAL_S)
@@ -309,9 +310,9 @@ class Persistence:
         store.size_steps()
         if store.residency.has_absent():
             store_unloading.drop_absent(store, keep=self._load_queue.keys)
-        if memory_bytes_max:
+        if budget:
             self._unloading.unload()
-        self._limit_sections()
+        self._limit_sections(budget)
 
 
 def _size(entries: list[tuple[int, bytes]]) -> int:
