@@ -170,7 +170,7 @@ def databases(status: Status) -> list[RenderableType]:
     grid = new_table(("Database", "Consistency", "Leader", "Replicas"), ("R", "W", "Keys", "Size"))
     grid.add_column("Settings")
     for database in status.databases:
-        leaders = " ".join(node[:8] for node in (database.leader or "distributed", *database.far_leaders))
+        leaders = " ".join(node[:8] for node in (database.leader, *database.far_leaders) if node) or "distributed"
         grid.add_row(
             str(database.number),
             database.consistency,

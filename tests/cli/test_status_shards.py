@@ -50,6 +50,13 @@ def printed(capsys, parts):
     return [" ".join(line.split()) for line in capsys.readouterr().out.splitlines() if line.strip()]
 
 
+def test_the_table_names_a_distributed_database_in_full(capsys):
+    status = status_of("abc")
+    distributed = replace(status.databases[0], consistency="available", shards=[], settings={"maxmemory": "1"})
+    (_, row) = printed(capsys, databases(replace(status, databases=[distributed])))
+    assert row.startswith("0 available distributed distributed ")
+
+
 def test_the_tables_count_and_list_the_shards(capsys):
     status = status_of("abc", "dce", nodes="abcde", down="ab")
     assert printed(capsys, [*databases(status), *shard_table(status)])[1:] == [
