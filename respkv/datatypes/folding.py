@@ -1,4 +1,4 @@
-"""Keeps counters small that many leaders have incremented in turn. Pure.
+"""Compacts counters that many successive leaders have incremented. Pure.
 
 A counter is a CRDT: it has one running *total* for each *actor* that has incremented it, and its value is their sum
 (see `cells`). An actor is one run of a node, so each restart of a leader adds a total, and an interval in the key's

@@ -1,4 +1,4 @@
-"""Starts new counter totals where a FLUSHALL could otherwise bring back old increments. Pure.
+"""Keeps the increments that a counter got before a FLUSHALL from coming back after it. Pure.
 
 A counter is the sum of one running *total* for each *actor* that has incremented it. An actor is one run of a node, as
 the author of writes. A flush only sets a timestamp (the *stamp*), and unlike DEL it does not record how much of each

@@ -1,4 +1,4 @@
-"""Finds the replies in whose place `close-on-timeout` closes the connection. Pure.
+"""Finds the error replies for which `close-on-timeout` closes the connection instead of sending them. Pure.
 
 A client of Redis learns of a dead server by a lost connection, so libraries recover from that, and not from an error.
 

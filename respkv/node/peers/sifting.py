@@ -1,4 +1,4 @@
-"""Lists the matching keys of some partitions for the three `DIGEST_*` RPCs, which SCAN and KEYS send. Pure.
+"""Lists the matching keys of some partitions when another node runs SCAN or KEYS (the `DIGEST_*` RPCs). Pure.
 
 This is the replica's side. It filters keys by pattern and type, and returns a digest with which the coordinator sees
 whether the replicas agree (see `commands.keys.listings`). A *row* is a key with its stored version and contents.

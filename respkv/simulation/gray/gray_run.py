@@ -7,8 +7,8 @@ declare it *unfit*, and take over the keys that it leads. The checks are:
   its keys within 5 s. A hung disk delays commands by less than 4 s. Between regions, a linearizable command also has
   its usual two round trips. If all clocks are set forward by more than a day, commands may pause for 2.5 s.
 - Failure detection: Only the faulty node becomes unfit, or both ends of a faulty link, or any node while all clocks
-  change. No node does without a fault, while it is busy but sends heartbeats, with a slow disk, between regions, or
-  beside an earlier release.
+  change. No node becomes unfit without a fault, while it is busy but sends heartbeats, with a slow disk, between
+  regions, or beside an earlier release.
 - Diagnosis: All healthy nodes of its region report a problem of the faulty node.
 - Results: With strict quorums or a linearizable database, no two clients get the same `INCR` result or element. No lock
   expires early.
