@@ -24,6 +24,10 @@ TRIM_RATIO = 0.9
 SMALL_BOUND_BYTES = 256 << 20
 """With a bound up to this size, the heap is trimmed regularly. That is quick, and the last tenth of such a bound has no
 room for the buffers of one freeze."""
+SMALL_PROCESS_BYTES = 512 << 20
+SMALL_PROCESS_TRIM_S = 60.0
+"""A process of up to that size is trimmed at least this often, which takes a few milliseconds. Otherwise it stays at
+its highest peak so far. Higher peaks keep coming for hours, which looks like a leak."""
 TRIM_INTERVAL_S = 2.0
 TRIM_REST = 200
 """Other threads cannot allocate during a trim. So the next one waits this many times as long as the last took ..."""
@@ -76,9 +80,9 @@ async def measure_set_aside(reactor: Reactor) -> None:
 
 
 async def trim_heap(reactor: Reactor) -> None:
-    """Give free pages back to the system: regularly if the memory bound is small, and otherwise when it is near."""
+    """Give free pages back to the system: regularly if the process is small, and otherwise when its bound is near."""
     context = reactor.sockets.node.context
-    rest_until, used_bytes = 0.0, 0
+    rest_until, used_bytes, trimmed_at = 0.0, 0, trio.current_time()
     while True:
         await trio.sleep(TRIM_INTERVAL_S)
         began = trio.current_time()
@@ -86,8 +90,10 @@ async def trim_heap(reactor: Reactor) -> None:
         if began < rest_until and context.store.used_bytes + TRIM_FREED_BYTES > used_bytes:
             continue
         bound = resident_bytes_max_of(context.settings, context.facts.rows_estimate)
-        if bound and (bound <= SMALL_BOUND_BYTES or context.facts.rss_bytes > TRIM_RATIO * bound):
-            used_bytes = context.store.used_bytes
+        rss_bytes = context.facts.rss_bytes
+        is_due = rss_bytes <= SMALL_PROCESS_BYTES and began >= trimmed_at + SMALL_PROCESS_TRIM_S
+        if is_due or (bound and (bound <= SMALL_BOUND_BYTES or rss_bytes > TRIM_RATIO * bound)):
+            used_bytes, trimmed_at = context.store.used_bytes, began
             await trio.to_thread.run_sync(return_free_pages)
             rest_until = began + TRIM_REST * (trio.current_time() - began)
 

@@ -49,7 +49,12 @@ def test_the_rest_after_a_trim_ends_when_much_data_has_left_memory(monkeypatch) 
 
 
 @pytest.mark.parametrize(
-    ("bound_mb", "rss_mb", "is_trimmed"), [(1000, 901, True), (1000, 899, False), (200, 100, True), (0, 100, False)]
+    ("bound_mb", "rss_mb", "is_trimmed"), [(1000, 901, True), (1000, 899, False), (200, 100, True), (0, 600, False)]
 )
 def test_a_large_heap_is_trimmed_only_near_its_bound(monkeypatch, bound_mb, rss_mb, is_trimmed) -> None:
     assert bool(times_of_trims(monkeypatch, bound_mb=bound_mb, rss_mb=rss_mb)) == is_trimmed
+
+
+@pytest.mark.parametrize("bound_mb", [0, 4000])
+def test_a_small_heap_is_trimmed_once_a_minute_whatever_its_bound(monkeypatch, bound_mb) -> None:
+    assert times_of_trims(monkeypatch, bound_mb=bound_mb, rss_mb=300) == [60]
