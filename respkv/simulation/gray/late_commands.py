@@ -3,7 +3,7 @@
 No link does that. But a command can wait at a node that passes it on, and a reply can be lost there. Both make the
 client's node close its series (see `engine.retries`) at a leader that is still running, which other faults rarely do.
 
-Only the first series that is seen of each origin and sender is harmed, and its commands keep their order.
+Only the first series that is seen of each origin is harmed, and its commands keep their order.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ class LateCommands:
         self._network = network
         self._victim = victim
         self._loses_replies = loses_replies
-        self._series: dict[tuple[int, NodeId], int] = {}
-        """The harmed series, by the index of the sender and by the origin."""
+        self._series: dict[NodeId, int] = {}
+        """The harmed series of each origin, whichever node passes it on."""
         self._unanswered: set[tuple[int, int, int]] = set()
         """The RPCs whose replies are lost: the index and the incarnation of the caller, and the sequence."""
         self._delayed: list[tuple[Link, bytes]] = []
@@ -46,7 +46,7 @@ class LateCommands:
             message = frames.pack_message(kind, sequence, body)
             if kind == frames.RESULT and (target.index, target.incarnation, sequence) in self._unanswered:
                 continue
-            if kind == frames.REQUEST and target is self._victim and self._is_harmed(source, body):
+            if kind == frames.REQUEST and target is self._victim and self._is_harmed(body):
                 if not self._loses_replies:
                     self._delayed.append((link, header + message))
                     continue
@@ -54,11 +54,11 @@ class LateCommands:
             passing.append(message)
         return b"".join(passing)
 
-    def _is_harmed(self, sender: Machine, body: bytes) -> bool:
+    def _is_harmed(self, body: bytes) -> bool:
         name, argument = msgspec.msgpack.decode(body)[:2]
         if name != COMMANDS.name.encode():
             return False
         return any(
-            self._series.setdefault((sender.index, ticket.origin), ticket.series) == ticket.series
+            self._series.setdefault(ticket.origin, ticket.series) == ticket.series
             for ticket, _ in COMMANDS.decode_argument(argument).tickets
         )
