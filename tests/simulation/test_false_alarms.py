@@ -10,6 +10,8 @@ import pytest
 from respkv.background.local_node import LocalNode
 from respkv.config import baseline
 from respkv.databases import DISTRIBUTED, stored
+from respkv.datatypes.collection import open_record
+from respkv.datatypes.comparison import REMOVER_PREFIX
 from respkv.simulation import short_run, verdict
 from respkv.simulation.backups.backups import Backups
 from respkv.simulation.checks import promises
@@ -25,6 +27,7 @@ from respkv.simulation.scenario import Scenario
 from respkv.simulation.short_run import HINTS_S, check_hints_arrive
 from respkv.simulation.world import World
 from respkv.versions import records
+from respkv.versions.records import stamp_at
 from tests.simulation.scene import Scene
 
 HALF_HOUR_MS = 1_800_000
@@ -299,3 +302,15 @@ def test_a_backup_at_rest_may_lack_a_key_of_a_cache_only_if_that_is_evicted(*, i
 
     backups.back_up = back_up_without_key
     assert len(list(backups.compare_at_rest())) == (not is_evicted)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("interval", "is_equal"), [("0", True), ("3", False)])
+def test_only_anti_entropy_has_to_spread_an_actor_that_a_sync_has_made_up(interval, is_equal):
+    scene = Scene(nodes=1, directives={"anti-entropy-interval": interval})
+    scene.ask(0, "RPUSH l a b")
+    record = scene.node(0).store.get_whole(b"l")
+    marked = open_record(record)
+    stamp = stamp_at(record, 0)
+    marked.context.intervals[REMOVER_PREFIX + bytes(6)] = [stamp, stamp + 1]
+    assert (comparable(marked.pack(), scene.world) == comparable(record, scene.world)) == is_equal

@@ -11,6 +11,7 @@ from xxhash import xxh64_intdigest
 from respkv import formats
 from respkv.databases import database_of, is_linearizable, shown
 from respkv.datatypes.collection import merge, open_record, without_flushed
+from respkv.datatypes.comparison import REMOVER_PREFIX
 from respkv.datatypes.elements.cells import entries_of, take_body
 from respkv.datatypes.types.deadlines import DEADLINES_OF, TIME_AT
 from respkv.datatypes.types.sorted_sets import SortedSet
@@ -77,6 +78,14 @@ def _settled(record: bytes) -> bytes:
     return collection.pack()
 
 
+def _without_removers(record: bytes) -> bytes:
+    collection = open_record(record, is_divisible=False)
+    removers = [actor for actor in collection.context.intervals if actor.startswith(REMOVER_PREFIX)]
+    for actor in removers:
+        del collection.context.intervals[actor]
+    return collection.pack() if removers else record
+
+
 def newest_record(world: World, key: bytes) -> bytes:
     return reduce(merge, (held_record(process, key) for process in world.primaries(key)), ABSENT)
 
@@ -124,10 +133,13 @@ def comparable(record: bytes, world: World) -> bytes:
     """Return a record in the form in which replicas must agree.
 
     Each node drops the bytes of expired values on its own, and with clocks an hour apart at very different times.
-    Without anti-entropy, a node that missed the removal of a tombstone keeps it for ever.
+    Without anti-entropy, a node that missed the removal of a tombstone keeps it for ever. And a node that has taken
+    many removals of a large collection from another one may be the only one that knows the actor it made up for them.
     """
     wall_ms = world.furthest_wall_ms()
     record = without_expired_value(record, wall_ms)
+    if is_collection(record) and not world.scenario.compares_trees:
+        record = _without_removers(record)
     if world.scenario.reaps and not world.scenario.compares_trees:
         decided = plan(record, wall_ms=wall_ms) if record else KEEP
         if decided != KEEP:
