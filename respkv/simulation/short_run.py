@@ -52,6 +52,8 @@ from respkv.transport import frames
 
 START_S = 20.0
 REST_S = 120.0
+SYNC_ROUND_TRIPS = 4
+"""The sync of a large collection asks the peer to take it, and the peer asks for its versions and for two ranges."""
 HINTS_S = 10.0
 EQUAL_S = 30.0
 """How long anti-entropy may take once the cluster is at rest."""
@@ -307,12 +309,13 @@ def check_hints_arrive(world: World) -> str:
 
     Disks stall even after the healing. Above `maxmemory`, a node takes no repair until its freeze has ended, which then
     takes seconds. That time does not count. With `SMALL_READS` a batch has a single hint, so each one may take a round
-    trip between regions.
+    trip between regions, or several for a large collection.
     """
     schedule, counted_s = world.schedule, 0.0
     if world.scenario.regions and has_small_reads(world.scenario):
         batches_count = max((len(keys) for _, node in world.nodes() for keys in node.hints.rows.values()), default=0)
-        counted_s -= batches_count * world.scenario.round_trip_s
+        round_trips = 1 if world.scenario.paging is None else SYNC_ROUND_TRIPS
+        counted_s -= batches_count * round_trips * world.scenario.round_trip_s
     end = schedule.now + REST_S
     while held := " ".join(f"n{process.index}" for process, node in world.nodes() if node.hints.rows):
         if counted_s >= HINTS_S or schedule.now >= end:

@@ -23,11 +23,10 @@ from respkv.simulation.mixed.edits import Edits, _Change
 from respkv.simulation.mixed.subscribers import Subscribers
 from respkv.simulation.mixed.unique_keys import UniqueKeys
 from respkv.simulation.operator.operator_desk import Desk, Host
-from respkv.simulation.scenario import Scenario
+from respkv.simulation.scenario import Paging, Scenario
 from respkv.simulation.short_run import HINTS_S, check_hints_arrive
 from respkv.simulation.world import World
 from respkv.versions import records
-from respkv.versions.records import stamp_at
 from tests.simulation.scene import Scene
 
 HALF_HOUR_MS = 1_800_000
@@ -221,16 +220,17 @@ def test_hints_may_take_longer_only_while_a_full_node_waits_for_a_stalled_disk(m
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_small", [True, False])
-def test_hints_get_a_round_trip_each_only_if_the_seed_has_shrunk_their_batches(monkeypatch, is_small):
+@pytest.mark.parametrize(("is_small", "is_paged", "round_trips"), [(True, False, 1), (True, True, 4), (False, True, 0)])
+def test_hints_get_round_trips_only_if_the_seed_has_shrunk_their_batches(monkeypatch, is_small, is_paged, round_trips):
     scene = Scene(regions="eu us")
+    scene.world.scenario = replace(scene.world.scenario, paging=Paging() if is_paged else None)
     scene.process(1).kill()
     scene.ask(0, *[f"SET k{number} 1" for number in range(50)])
     scene.wait_until(lambda: sum(map(len, scene.node(0).hints.rows.values())) == 50)
     monkeypatch.setattr(short_run, "has_small_reads", lambda _: is_small)
     began = scene.world.schedule.now
     assert check_hints_arrive(scene.world).endswith("n0 still had hints")
-    assert scene.world.schedule.now - began == pytest.approx(HINTS_S + is_small * 50 * 0.08, abs=0.3)
+    assert scene.world.schedule.now - began == pytest.approx(HINTS_S + round_trips * 50 * 0.08, abs=0.3)
 
 
 @pytest.mark.parametrize(
@@ -311,6 +311,6 @@ def test_only_anti_entropy_has_to_spread_an_actor_that_a_sync_has_made_up(interv
     scene.ask(0, "RPUSH l a b")
     record = scene.node(0).store.get_whole(b"l")
     marked = open_record(record)
-    stamp = stamp_at(record, 0)
+    stamp = records.stamp_at(record, 0)
     marked.context.intervals[REMOVER_PREFIX + bytes(6)] = [stamp, stamp + 1]
     assert (comparable(marked.pack(), scene.world) == comparable(record, scene.world)) == is_equal
