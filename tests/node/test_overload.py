@@ -121,6 +121,18 @@ def test_a_quiet_database_with_the_same_leader_does_not_queue():
     assert longest_of_five(client) < 0.15
 
 
+def test_new_connections_do_not_queue_for_their_select():
+    lab = Flooded()
+    clients = [lab.connect() for _ in range(60)]
+    lab.flood(200, depth=6)
+    for client in clients:
+        send(client, "SELECT 1")
+    lab.scene.process(lab.near).stop(0.01)
+    lab.end(*clients)
+    replied = [client.history.requests[-1].replied for client in clients]
+    assert max(replied) - min(replied) < 0.001, "they are answered in one turn"
+
+
 def test_a_transaction_queues_once():
     lab = Flooded()
     client = lab.connect()

@@ -9,6 +9,7 @@ begin.
 Rule 1: A node that keeps up only counts its commands. The lanes *engage* when the commands of one name, such as all
 GETs, exceed a window.
 Rule 2: A connection joins the lane of its next command (`LaneName`). So a flood or a stall fills only its own lanes.
+A single command such as SELECT joins none. It costs less than queueing, and a lane admits only a few in a long turn.
 Rule 3: The connections of a lane take turns, in grants so small that each gets replies about twice a second.
 A grant lasts until the end of a transaction that has arrived, because EXEC does the work of all its commands.
 Rule 4: Only a wait for a CPU counts. A grant that is much older than the delay of all CPUs (see `cpu_delays`) waits for
@@ -183,6 +184,8 @@ class Lanes:
             return max(grant.left, 0)
         if session.queued_in is not None or session.order.has_barrier:
             return 0
+        if _only_greets(session):
+            return 1
         name = self._lane_of(session)
         lane = self._lanes.get(name)
         if lane is None:
@@ -376,6 +379,14 @@ class Lanes:
         closed = max(self._context.statistics.stale_closes_total - stale_count, 0)
         text = f"clients got -BUSY {refused} times, and the commands of {closed} that had given up were dropped"
         self._turn.events.append(("notice", f"the overload has ended after {self._turn.now - since:.0f} s: {text}"))
+
+
+def _only_greets(session: ScheduledClient) -> bool:
+    """Return whether all that a client waits for is one command such as SELECT or PING (rule 2)."""
+    if len(session.backlog) > 1 or session.pending or session.has_unparsed_input():
+        return False
+    command = session.look_up(session.backlog[0])[0]
+    return command is not None and command.group == "connection" and "fast" in command.flags
 
 
 def _is_amid_transaction(session: ScheduledClient) -> bool:
