@@ -134,7 +134,9 @@ class Route:
                 owners_of[free.pop(0)] = (owner,)
             elif hint_holders := up or list(owners_of):
                 # No fallback is left. A live primary keeps the hint, or else a fallback that has another owner already.
-                # It still counts as one node.
+                # It still counts as one node. One that the next ring drops comes first: without the hint, it would
+                # delete its copy while the owner is still away.
+                hint_holders = [node for node in up if node in placement.dropped] or hint_holders
                 hint_holder = me if me in hint_holders else hint_holders[0]
                 owners_of[hint_holder] = (*owners_of.get(hint_holder, ()), owner)
         outside = [node for node in owners_of if view.sloppy and node not in core and node not in view.rebuilding]

@@ -15,7 +15,7 @@ from respkv.coordinator.routes import Route, View
 from respkv.ids import NodeId
 from respkv.placement import next_ring
 from respkv.placement.next_ring import first_ring
-from respkv.placement.ring import Member
+from respkv.placement.ring import Member, Placement
 from tests.support.addresses import node_id_at
 
 NODES = sorted(node_id_at("127.0.0.1", 17001 + number) for number in range(7))
@@ -186,3 +186,12 @@ def test_fallbacks_of_nodes_that_have_been_away_for_too_long_are_still_read() ->
                 [node for node in preference[3:] if node not in unreachable][:gone]
             )
             assert len(readers) == 3
+
+
+def test_a_replica_that_the_next_ring_drops_keeps_the_hint_for_one_that_stays():
+    """Otherwise its cleanup would leave a single copy of a write that two nodes have acknowledged."""
+    away, me, leaving = replicas = tuple(NODES[:3])
+    placement = Placement(replicas, replicas, replicas, sizes=(3, 2), dropped=(leaving,))
+    view = View(me=me, usable=frozenset({me, leaving}))
+    route = Route(placement, view=view, fallbacks=[], quorums=(Quorums(3, 2, 2, 0, 0), Quorums(2, 2, 2, 0, 0)))
+    assert (route.fallback_peers, route.local_owners) == (((leaving, (away,)),), ())
