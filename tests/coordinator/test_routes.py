@@ -15,7 +15,7 @@ from respkv.coordinator.routes import Route, View
 from respkv.ids import NodeId
 from respkv.placement import next_ring
 from respkv.placement.next_ring import first_ring
-from respkv.placement.ring import Member, Placement
+from respkv.placement.ring import BOTH, Member
 from tests.support.addresses import node_id_at
 
 NODES = sorted(node_id_at("127.0.0.1", 17001 + number) for number in range(7))
@@ -190,8 +190,12 @@ def test_fallbacks_of_nodes_that_have_been_away_for_too_long_are_still_read() ->
 
 def test_a_replica_that_the_next_ring_drops_keeps_the_hint_for_one_that_stays():
     """Otherwise its cleanup would leave a single copy of a write that two nodes have acknowledged."""
-    away, me, leaving = replicas = tuple(NODES[:3])
-    placement = Placement(replicas, replicas, replicas, sizes=(3, 2), dropped=(leaving,))
-    view = View(me=me, usable=frozenset({me, leaving}))
-    route = Route(placement, view=view, fallbacks=[], quorums=(Quorums(3, 2, 2, 0, 0), Quorums(2, 2, 2, 0, 0)))
-    assert (route.fallback_peers, route.local_owners) == (((leaving, (away,)),), ())
+    away, me, other = NODES[:3]
+    ring = first_ring([Member(node) for node in NODES[:3]], ring_size=64)
+    ring = next_ring.at_stage(next_ring.moving_to(ring, [replicas[:2] for replicas in ring.sets]), BOTH)
+    table = RouteTable(ring, view=View(me=me, usable=frozenset({me, other})), quorums=quorums_of_three)
+    holders = {
+        (placement.dropped, me if route.local_owners == (away,) else route.fallback_peers[0][0])
+        for placement, route in zip(ring.placements[: ring.size], table.routes, strict=False)
+    }
+    assert holders == {((away,), me), ((me,), me), ((other,), other)}
