@@ -226,6 +226,25 @@ def test_a_write_during_a_purge_does_not_orphan_the_rows_of_a_flushed_collection
         assert scene.ask(0, "GET k") == [b"small"]
 
 
+def test_a_slow_purge_spares_a_key_that_was_written_again_and_has_left_memory() -> None:
+    """The simulated disk reported a flushed root that it had seen seconds before, which a real one never does."""
+    with paged(unloads_keys=True) as scene:
+        scene.process(0).disk.purge_s = (9.0, 9.0)
+        scene.ask(0, f"SADD k {words(20)}")
+        freeze(scene)
+        scene.wait_until(lambda: any(scene.node(0).store.elements.stored.cold_bytes), step_s=0.05)
+        scene.ask(0, "FLUSHALL")
+        scene.run(0.3)
+        scene.ask(0, f"SADD k {words(30)}")
+        freeze(scene)
+        scene.wait_until(lambda: not scene.node(0).store.get(b"k"), within_s=5.0, step_s=0.05)
+        scene.run(10.0)
+        assert held_record(scene.process(0), b"k")
+        scene.ask(0, "SET other 1")
+        freeze(scene)
+        assert scene.ask(0, "SCARD k") == [30]
+
+
 @pytest.mark.slow
 def test_a_sync_that_breaks_off_leaves_no_removed_element_behind() -> None:
     with paged(nodes=3, directives=REPAIRED, held_bytes=0, entries_per_delta=1) as scene:
