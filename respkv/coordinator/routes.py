@@ -125,20 +125,8 @@ class Route:
         """While partitions move: how many more nodes count than before, or than afterwards."""
         up = [node for node in primaries if node in view.usable]
         whole = [node for node in up if node not in view.rebuilding]
-        owners_of: dict[NodeId, tuple[NodeId, ...]] = {}
         free = [*fallbacks, *(node for node in whole if node not in core)] if view.sloppy else []
-        for owner in primaries:
-            if owner in up or owner in view.forgotten or view.is_linearizable:
-                continue
-            if free:
-                owners_of[free.pop(0)] = (owner,)
-            elif hint_holders := up or list(owners_of):
-                # No fallback is left. A live primary keeps the hint, or else a fallback that has another owner already.
-                # It still counts as one node. One that the next ring drops comes first: without the hint, it would
-                # delete its copy while the owner is still away.
-                hint_holders = [node for node in up if node in placement.dropped] or hint_holders
-                hint_holder = me if me in hint_holders else hint_holders[0]
-                owners_of[hint_holder] = (*owners_of.get(hint_holder, ()), owner)
+        owners_of = _owners_by_hint_holder(placement, view=view, up=up, free=free)
         outside = [node for node in owners_of if view.sloppy and node not in core and node not in view.rebuilding]
         counting_fallbacks = [node for node in outside if not core.isdisjoint(owners_of[node])]
         counting = [node for node in whole if node in core]
@@ -235,3 +223,23 @@ class Route:
         self.turn_peer = 0
         self.reading: ReadBatch | None = None
         self.read_batches: dict[Quorums, ReadBatch] = {}
+
+
+def _owners_by_hint_holder(
+    placement: Placement, *, view: View, up: list[NodeId], free: list[NodeId]
+) -> dict[NodeId, tuple[NodeId, ...]]:
+    """Choose who keeps the hints of each replica that is not `up`. The fallbacks in `free` are used up in order."""
+    owners_of: dict[NodeId, tuple[NodeId, ...]] = {}
+    for owner in placement.stored:
+        if owner in up or owner in view.forgotten or view.is_linearizable:
+            continue
+        if free:
+            owners_of[free.pop(0)] = (owner,)
+        elif hint_holders := up or list(owners_of):
+            # No fallback is left. A live primary keeps the hint, or else a fallback that has another owner already.
+            # It still counts as one node. One that the next ring drops comes first: without the hint, it would
+            # delete its copy while the owner is still away.
+            hint_holders = [node for node in up if node in placement.dropped] or hint_holders
+            hint_holder = view.me if view.me in hint_holders else hint_holders[0]
+            owners_of[hint_holder] = (*owners_of.get(hint_holder, ()), owner)
+    return owners_of
