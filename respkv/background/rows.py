@@ -164,6 +164,7 @@ class RowReader:
                 else (key, without_flushed(record, flush_stamp))
                 for key, record in rows
             ]
+            rows = [row for row in rows if row[1]]
         return rows, next_hash
 
     def await_scans(self) -> Generator[Step, Any, None]:

@@ -34,6 +34,7 @@ from respkv.errors import DamageError
 from respkv.storage.paged_rows import ROOT_MARK, cells_bytes, open_root, whole_record
 from respkv.storage.section_cache import ReadRow, SectionCache
 from respkv.versions.records import (
+    ABSENT,
     COLLECTION,
     COLLECTION_HEADER_BYTES,
     EXPIRY_AT,
@@ -219,7 +220,8 @@ class LargeRows:
             return without_flushed(record, flush_stamp)
         if not flush_stamp or floor_of(record) >= flushed_floor(flush_stamp):
             return record
-        return self.merge(record, [flushed_floor(flush_stamp) + bytes((TOMBSTONE, 0))])
+        left = self.merge(record, [flushed_floor(flush_stamp) + bytes((TOMBSTONE, 0))])
+        return left if left >= flush_stamp else ABSENT
 
     def copy_to(self, share: BinaryIO, record: bytes) -> bytes:
         """Append the ranges of a large row to a share, and return its outline there."""

@@ -70,11 +70,11 @@ def loaded(store: Store, partition: int, key: bytes, record: bytes | None) -> No
     if record is not None and is_root(record):
         _load_root(store, partition, key, record)
         return
-    if record is None or record < store.flush_stamps[partition]:
+    if record and store.flush_stamps[partition]:
+        record = without_flushed(record, store.flush_stamps[partition])
+    if not record:
         record = ABSENT
         store.residency.note_absent(partition, key)
-    elif store.flush_stamps[partition]:
-        record = without_flushed(record, store.flush_stamps[partition])
     if record and store.residency.unread and store.residency.is_unread(partition, key):
         store.unread_totals.note(partition, key, record, -1)
         store.count_row(partition, key, record, memory_bytes_max=0, keeps_dead=True)
@@ -107,9 +107,9 @@ def _is_partly_flushed(store: Store, partition: int, record: bytes) -> bool:
 
 def warm(store: Store, partition: int, key: bytes, record: bytes, *, memory_bytes_max: int) -> None:
     """Count a row that is new to the store, and keep it if there is room. If its key is in memory, merge it instead."""
-    if record < store.flush_stamps[partition]:
-        return
     record = without_flushed(record, store.flush_stamps[partition])
+    if not record:
+        return
     if key in store.partitions[partition]:
         store.merge_other(partition, key, record)
         return
@@ -145,8 +145,7 @@ def startup_scan(
         elif record < flush_stamp:
             store.with_flushed_rows.add(partition)
         # The large collections of earlier formats are always in memory.
-        elif not refers_to_rows(record):
-            left = without_flushed(record, flush_stamp) if flush_stamp else record
+        elif not refers_to_rows(record) and (left := without_flushed(record, flush_stamp) if flush_stamp else record):
             store.unread_totals.note(partition, key, left, -1)
             store.count_row(partition, key, left, memory_bytes_max=bytes_max, keeps_dead=False)
     if next_hash is None:

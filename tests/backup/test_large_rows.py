@@ -18,7 +18,7 @@ from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.rdb import streams
 from respkv.datatypes.rdb.encoding import sealed
 from respkv.errors import DamageError
-from respkv.versions.records import STAMP_BYTES, is_collection
+from respkv.versions.records import SET, STAMP_BYTES, is_collection, pack_stamp
 from tests.support.keyspace_alone import contents
 from tests.support.leaders import Peer
 
@@ -92,6 +92,17 @@ def test_a_merge_by_ranges_gives_what_a_merge_of_whole_records_gives(name):
             assert held_in(large.without_flushed(merged, stamp), large) == contents(without_flushed(expected, stamp))
             ranges_count += sum(len(part.cells.sections()) for part in large.open(merged).parts.values())
     assert ranges_count > 100
+
+
+def test_a_flush_leaves_nothing_of_a_collection_that_had_expired_before_it():
+    peer, large = Peer(0), LargeRows(io.BytesIO())
+    peer.do("SADD k " + " ".join("abcdefghijkl"), "PEXPIRE k 100")
+    collection = open_record(peer.whole()[1])
+    flush_stamp = pack_stamp(collection.expire_at_ms() + 1 << 16)
+    collection.part(SET, pack_stamp(collection.expire_at_ms() + 2 << 16) + b"an actor").put(b"late", b"")
+    collection.take_deltas()
+    row = row_of(collection.pack(), large)
+    assert (is_large(row), large.without_flushed(row, flush_stamp)) == (True, b"")
 
 
 def test_a_settled_collection_that_expires_is_not_taken_for_an_expired_string():

@@ -529,6 +529,30 @@ def test_what_a_flush_leaves_of_collections_is_reaped_or_removed() -> None:
     assert [key for keys in (*counts.volatile, *counts.with_deadlines) for key in keys] == [b"hash"] * 2
 
 
+@pytest.mark.parametrize("place", ["open", "packed", "row"])
+def test_a_flush_leaves_nothing_of_a_key_that_had_expired_before_it(place):
+    """The leader's stamps are ahead of its clock, so its last write is newer than the flush."""
+    leader = Leader()
+    leader("SADD", "k", "a")
+    leader("PEXPIRE", "k", 100)
+    leader.clock.advance(leader.turn.wall_ms + 1000)
+    floor = pack_stamp(leader.clock.next())
+    leader("SADD", "k", "b")
+    leader.end_turn()
+    store, partition, record = leader.store, leader.store.partition(b"k"), leader.store.get_whole(b"k")
+    if place == "row":
+        store = Store(ring_size=16, flush_stamps={0: floor})
+        store_loading.begin_startup_scan(store, [partition])
+        store_loading.startup_scan(store, partition, [(b"k", record)], None, memory_bytes_max=0)
+    else:
+        store.open(partition, b"k")
+        if place == "packed":
+            store.elements.close(b"k", store.add_packed)
+        store_flushing.raise_flush_stamps(store, {0: floor}, highest=pack_stamp(leader.clock.last))
+        store_flushing.sweep(store, partition)
+    assert (store.records(partition), any(store.trees.leaves(partition)), store.used_bytes) == ({}, False, 0)
+
+
 def test_a_quiet_turn_frees_little_and_a_busy_one_more_than_it_changes() -> None:
     store = Store(ring_size=RING_SIZE)
     store.size_steps()
