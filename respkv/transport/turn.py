@@ -30,6 +30,7 @@ class Turn:
         "control",
         "events",
         "frame_bytes_max",
+        "gap_s",
         "held",
         "hides_user_data",
         "is_background",
@@ -53,7 +54,8 @@ class Turn:
         """Create the state before the first turn."""
         self.now = 0.0
         self.woke_at = -math.inf
-        """When the last gap between two turns ended."""
+        self.gap_s = 0.0
+        """When the last gap between two turns ended, and how long it was."""
         self.late_s = 0.0
         """How long arrived data may have waited for this turn."""
         self.is_background = False

@@ -480,6 +480,23 @@ def test_commands_that_have_queued_for_a_long_gap_are_refused_and_their_connecti
     assert transaction.ask([b"INCR", b"a"]) == [1]
 
 
+def test_a_pause_counts_towards_the_wait_in_the_queue_that_follows_it():
+    """Otherwise a write could begin five seconds after it was sent, long after a safe timeout."""
+    lab = Flooded()
+    client = lab.connect()
+    lab.crowd = [lab.connect() for _ in range(300)]
+    for process in lab.scene.world.processes:
+        process.set_overload(SLOW)
+    lab.scene.process(lab.near).stop(2.0)
+    for each in lab.crowd:
+        send(each, "INCR n")
+    lab.scene.run(0.01)
+    send(client, "INCR late")
+    lab.end(client)
+    assert str(client.replies[-1]) == BUSY
+    assert lab.read("EXISTS late") == [0]
+
+
 @pytest.mark.parametrize("is_silent", [False, True], ids=["closed at once", "REPLY OFF"])
 def test_a_client_that_reads_no_replies_is_never_refused(is_silent):
     lab = Flooded()

@@ -115,7 +115,7 @@ class Gaps:
         """Note a gap, before the next turn sets the time. Returns the time since the last turn."""
         turn, members = self._turn, self._context.cluster.members
         if now - turn.now >= GAP_S:
-            turn.woke_at = now
+            turn.woke_at, turn.gap_s = now, now - turn.now
         was_paused = turn.number > 0 and self._paused_s(now) >= self._long_pause_s
         if was_paused or now - self._heard_at >= self._long_silence_s:
             self._heard_at = math.inf

@@ -18,7 +18,7 @@ Rule 5: For a client, the time in a queue is like a pause of the node (a *gap*, 
 in it is closed, and its commands are dropped.
 One that was still sending writes may not have waited for replies, so its commands begin when it hangs up.
 Rule 6: A proxy can hide a hang-up. So commands get -BUSY once their connection has queued for as long as a long gap.
-That spares clients which read no replies: they would lose their commands silently.
+A gap just before counts too. Clients which read no replies are spared: they would lose their commands silently.
 Rule 7: The longer the commands of a lane wait, the wider is its window. So nodes share a leader without a message. The
 leader's own clients get their answers sooner, and with equal windows they would crowd out those of the other nodes.
 A short queue gets the window of the longest one, so that neither starves. If all are short, the windows are wide: small
@@ -193,7 +193,7 @@ class Lanes:
             if session.held_keys is None:
                 return self._give(name, lane, session, FIRST_GRANT)
         if lane.queue or self._room_of(lane) <= 0 or session.held_keys is not None:
-            lane.queue[session] = self._turn.now
+            lane.queue[session] = self._turn.now - (self._turn.gap_s if self._turn.woke_at == self._turn.now else 0.0)
             session.waits_since = min(session.waits_since, self._turn.now)
             session.queued_in = name
             return 0
