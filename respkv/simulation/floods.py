@@ -8,7 +8,7 @@ Check 2: A command is refused with -BUSY only if the work exceeds what clients w
 acknowledged numbers, in their order.
 Check 3: Quiet clients of another database, and those that send PING, get their replies soon.
 Check 4: A command that is still queued when its client gives up never runs. If the hang-up is hidden, it does not run
-after a long gap.
+after a long gap. That counts from when the node reads the command, since it cannot know of an earlier wait.
 Check 5: A client that sends and closes at once loses nothing.
 Check 6: Once the flood has ended, the lanes disengage.
 
@@ -177,10 +177,12 @@ class Flooding(Programs):
         yield reader
         yield self.rng.uniform(0.3, 1.0)
         reader.send([[b"INCR", key], *[[b"PING"]] * (self.flood.depth > 1)])
+        while way == "hidden" and reader.waiting and reader.is_open and not _has_waited(process, reader, at_least_s=0):
+            yield 0.01
         yield {"at once": 0.002, "seen": self.rng.uniform(0.12, 0.3), "hidden": LONG_GAP_S + 0.2}[way]
         if way == "at once" and not self.flood.fault:
             self._expected.append((key, b"1", "a client that closed at once has lost its write"))
-        elif way != "at once" and _has_waited(process, reader):
+        elif way != "at once" and _has_waited(process, reader, at_least_s=0.1):
             self._expected.append((key, None, f"a queued write has run after its client gave up (hang-up {way})"))
         if way != "hidden" and reader.client_id is not None:
             process.end_channel(reader.incarnation, reader.client_id)
@@ -246,10 +248,10 @@ class Flooding(Programs):
             yield f"a tenth of the commands of a quiet client took {wait_s:.2f} s or more: {requests[0]}"
 
 
-def _has_waited(process: Process, reader: Reader) -> bool:
-    """Return whether the node has read the INCR of a client a tenth of a second ago, and has not begun it."""
+def _has_waited(process: Process, reader: Reader, *, at_least_s: float) -> bool:
+    """Return whether the node has read the INCR of a client so long ago, and has not begun it."""
     assert process.node is not None
     session = process.node.clients.get(reader.client_id or 0)
     if session is None or not session.backlog or session.backlog[0][0] != b"INCR":
         return False
-    return process.node.coordinator.turn.now - session.last_active >= 0.1
+    return process.node.coordinator.turn.now - session.last_active >= at_least_s

@@ -250,7 +250,8 @@ def _play(world: World, load: LinearizableLoad | None, backups: Backups, mortal:
         _read_from_all_replicas(world, copies.all_keys(world))
     elif not scenario.compares_trees:
         # A replica that discards its expired copy for a delta lacks the rest of the key until it is repaired.
-        _read_from_all_replicas(world, mortal.stored_keys())
+        discarded = {key for process in world.processes for key in process.discarded_keys}
+        _read_from_all_replicas(world, sorted(discarded.union(mortal.stored_keys())))
     schedule.run_until(schedule.now + copies.last_expiry_s(world))
     # Wait again: a tombstone that is removed right now is still on some of the replicas.
     if unrest := world.wait(world.unrest, REST_S):

@@ -6,6 +6,7 @@ from respkv.consensus.ballots import Kind, proposal_key
 from respkv.simulation.checks.copies import held_record
 from respkv.simulation.linearizable.decisions import SYNCED_S, Decisions
 from tests.simulation.ballot_scene import DATABASE, BallotScene
+from tests.simulation.scene import Scene
 
 pytestmark = pytest.mark.slow
 
@@ -76,3 +77,13 @@ def test_a_node_that_has_lost_its_own_vote_is_reported(place):
     [problem] = scene.world.trace.problems
     assert problem.startswith(f"n{process.index} counts at")
     assert "has forgotten a proposal" in problem
+
+
+def test_the_vote_of_one_of_two_regions_decides_nothing():
+    scene = Scene(regions="eu us", linearizable=DATABASE)
+    assert scene.ask(0, f"SELECT {DATABASE}", "SET k v") == [b"OK", b"OK"]
+    decisions, proposal = Decisions(scene.world, DATABASE), proposal_of(scene, 0)
+    decisions._count(proposal, scene.process(0))
+    assert not decisions._owed
+    decisions._count(proposal, scene.process(1))
+    assert len(decisions._owed) == 2

@@ -17,6 +17,7 @@ from respkv.simulation.backups.backups import Backups
 from respkv.simulation.checks import promises
 from respkv.simulation.checks.copies import check_startup_scans, comparable
 from respkv.simulation.checks.elements import check_elements
+from respkv.simulation.disk import ProcessDied
 from respkv.simulation.faults import Faults
 from respkv.simulation.history import Request
 from respkv.simulation.mixed.edits import Edits, _Change
@@ -249,6 +250,14 @@ def test_only_a_read_that_may_be_retried_has_time_for_two_attempts(faults, line,
     assert len(list(promises.check_patience(world))) == is_late
 
 
+@pytest.mark.parametrize(("when", "delay_s", "is_late"), [(102, 2.0, False), (102, 1.0, True), (99, 2.0, True)])
+def test_the_time_in_a_queue_comes_before_the_timeouts_of_a_command(when, delay_s, is_late):
+    world = World(Scenario(seed=1))
+    world.processes[0].queue_delays.append((when, delay_s))
+    set_history(world, (100, 105, "HDEL f a", None))
+    assert len(list(promises.check_patience(world))) == is_late
+
+
 @pytest.mark.slow
 def test_a_fault_that_aims_at_a_replica_finds_none_while_all_nodes_are_down():
     scene = Scene(nodes=1)
@@ -302,6 +311,17 @@ def test_a_backup_at_rest_may_lack_a_key_of_a_cache_only_if_that_is_evicted(*, i
 
     backups.back_up = back_up_without_key
     assert len(list(backups.compare_at_rest())) == (not is_evicted)
+
+
+def test_a_process_that_a_failed_read_has_ended_reads_no_more_rows():
+    scene = Scene(nodes=1, paging=Paging(failure_ratio=1.0))
+    scene.process(0).section_faults.is_armed = True
+    cache = scene.node(0).store.elements.cache
+    with pytest.raises(ProcessDied):
+        cache.row(0, b"k")
+    scene.process(0).section_faults.is_armed = False
+    with pytest.raises(ProcessDied):
+        cache.row(0, b"k")
 
 
 @pytest.mark.slow

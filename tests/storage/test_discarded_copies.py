@@ -52,6 +52,7 @@ def test_an_expired_set_stays_discarded(tables_have_expiry, expires_again, old_c
         scene.wait_for_rest()
     before = members(scene)
     assert before == [new, new]
+    assert [process.discarded_keys for process in scene.world.processes] == [set(), {b"k"}]
 
     moment = archive.now()
     scene.run(1)

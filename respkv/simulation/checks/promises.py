@@ -25,6 +25,7 @@ from respkv.databases import is_linearizable, prefix_of
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.engine.forwarding import PASSED_ON_TIMEOUTS
+from respkv.engine.retries import long_gap_s
 from respkv.engine.table import find_forwarded
 from respkv.leader.takeovers import DISPUTE_MAX_S
 from respkv.simulation.checks.copies import held_record, newest_record, value_seen
@@ -479,6 +480,10 @@ def check_patience(world: World) -> Iterator[str]:
             # however long that takes, and then while it takes over its partitions.
             allowed_s += world.settings.request_timeout / 1000
         waited = request.replied - begun
+        if waited > allowed_s:
+            # The timeouts of a command start when it leaves the queue.
+            delays = [delay_s for when, delay_s in process.queue_delays if begun <= when <= request.replied]
+            allowed_s += min(max(delays, default=0.0), long_gap_s(world.settings))
         allowed_s += world.scripts_between(begun, request.replied)
         if waited - process.stopped_between(begun, request.replied) > allowed_s:
             yield f"answered after {waited:.2f} s (bound {allowed_s:.2f} s): {request}"

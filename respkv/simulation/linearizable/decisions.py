@@ -46,7 +46,10 @@ class Decisions:
         self._world = world
         self._group = group
         self._proposal_key = proposal_key(group)
-        self._majority = min(quorum.n for quorum in world.scenario.all_quorums) // 2 + 1
+        scenario = world.scenario
+        may_shrink = scenario.moves or scenario.factors
+        self._replicas_max = min(quorum.n for quorum in scenario.all_quorums) if may_shrink else scenario.nodes
+        """While replica sets change, a majority of the smallest one may decide."""
         layout, prefix = Layout(world.scenario.ring_size), linearizable_prefix(group)
         keys = [prefix + tag + key for tag in tags for key in KEYS]
         self._places = [(layout.partition(key), key) for key in keys]
@@ -121,9 +124,9 @@ class Decisions:
         assert process.node is not None
         votes, ring = self._votes[proposal], process.node.cluster.ring
         votes[process.index] = _Vote(process.me, self._world.schedule.now)
-        # A cluster with fewer members than N has fewer replicas.
+        # A cluster with fewer members than N has fewer replicas, and with regions they can span all of those.
         replicas_count = len(ring.placements[ring.layout.first(self._group)].present)
-        if len(votes) >= min(self._majority, replicas_count // 2 + 1):
+        if len(votes) >= min(self._replicas_max, replicas_count) // 2 + 1:
             for node, logged_at in votes.values():
                 self._owed[node] = max(self._owed.get(node, (ABSENT, 0.0)), (proposal, logged_at))
             write = writes_in(proposal).proposed

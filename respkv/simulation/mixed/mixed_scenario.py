@@ -73,7 +73,7 @@ MOVING_LOAD_S: Final = 7.0
 """The shortest load of a seed with such a change. With faults, partitions begin to move seconds after it."""
 ROOMY_BYTES: Final = 40_000
 """The `maxmemory` of seeds without that feature. The stock exceeds it, but what has to stay in memory fits, so no write
-is refused. Indexes need three times as much."""
+is refused. Indexes need four times as much."""
 PACKETS: Final = 40
 """About this many packets of the usual workload are sent, unless faults hold the clients up."""
 CLOSING_PERIOD: Final = 20
@@ -281,7 +281,7 @@ def _beyond_memory(scenario: Scenario, rng: random.Random) -> Scenario:
         with_startup_scans(scenario), stocked=STOCKED, memtable_bytes=min(scenario.memtable_bytes, 1 << 14)
     )
     if Feature.MAXMEMORY not in features:
-        scenario = scenario.configured({"maxmemory": str(ROOMY_BYTES * (3 if Feature.INDEXES in features else 1))})
+        scenario = scenario.configured({"maxmemory": str(ROOMY_BYTES * (4 if Feature.INDEXES in features else 1))})
     # The stock must outlast the run, so a disk is lost only if nothing else takes or moves copies.
     if features.isdisjoint((Feature.ABSENCE, Feature.COPIES, Feature.INDEXES, *RING_CHANGES)):
         may_wipe = scenario.random_faults and not scenario.regions and scenario.quorums.n >= 3

@@ -78,13 +78,16 @@ class SectionFaults:
             is_flushed = bool(store.flush_stamps[from_tables(number)[0]])
             if read and not is_flushed and not any(key in body for _, body in self._disk.log):
                 self._report(f"the start has read {len(read)} rows of {key!r}, which the log does not change")
-        self._has_failed, self._dirtied_seen = False, 0
+        self._has_failed, self.has_ended_process, self._dirtied_seen = False, False, 0
         store.elements.cache.connect(self._read)
         store.elements.cache.guard(clock=lambda: self._read_s, on_failure=self._on_failure)
 
     # --- Reads.
 
     def _read(self, partition: int, key: bytes) -> bytes | None:
+        if self.has_ended_process:
+            # A `finally` of the dead process must not read the disk, which has lost rows in the crash.
+            raise ProcessDied
         self._read_s += self.read_s
         if self._happens(self._paging.failure_ratio):
             self.failures_count += 1
