@@ -71,7 +71,7 @@ def long_gap_s(settings: Settings) -> float:
 class _Attempt(Job):
     """One try of a command in a linearizable database. It may linger in some queue after its series is over."""
 
-    __slots__ = ("_retries", "began", "is_overtaken", "job", "place", "previous", "series")
+    __slots__ = ("_retries", "answer", "began", "is_overtaken", "job", "place", "previous", "series")
 
     def __init__(self, retries: Retries, job: Job, series: _Series, now: float) -> None:
         super().__init__(
@@ -81,8 +81,10 @@ class _Attempt(Job):
         self.seen, self.held_since = job.seen, job.held_since
         self._retries = retries
         self.job = job
-        """The client's command, which only `deliver` finishes. The inherited `reply` is what this attempt has got from
-        its leader, and empty until then."""
+        """The client's command, which only `deliver` finishes."""
+        self.answer = b""
+        """What this attempt has got from its leader, and empty until then. The inherited `reply` will not do: if this
+        node leads, that is set when the command runs, before a majority has decided it."""
         self.series = series
         self.began = job.retried_since or job.held_since or now
         """When the command first had to wait or failed, or else when this attempt began."""
@@ -94,6 +96,7 @@ class _Attempt(Job):
         """Whether a later command of its pipeline may have run. If so, it is never sent again."""
 
     def finish(self) -> None:
+        self.answer = self.reply
         self._retries.on_reply(self)
 
     def has_client_left(self) -> bool:
@@ -104,7 +107,7 @@ class _Attempt(Job):
 
     def has_result(self) -> bool:
         """Return whether the command's own reply has arrived, and not an error about the cluster."""
-        return bool(self.reply) and not blames_cluster(self.reply)
+        return bool(self.answer) and not blames_cluster(self.answer)
 
     def deliver(self, reply: bytes) -> None:
         job = self.job
@@ -201,7 +204,7 @@ class _Series:
         del self.open[attempt.place]
         if attempt.numbered is not None and attempt.numbered.keeps_reply():
             self._received.append(attempt.place)
-            self.received_bytes += len(attempt.reply)
+            self.received_bytes += len(attempt.answer)
         if not self.open:
             self._last_of.clear()
 
@@ -322,7 +325,7 @@ class Retries:
 
     def on_reply(self, attempt: _Attempt) -> None:
         """Deliver the reply of an attempt, or begin to close its series if a retry may succeed."""
-        series, reply = attempt.series, attempt.reply
+        series, reply = attempt.series, attempt.answer
         if series.state is not _State.ACTIVE:
             return  # The ledger decides what the client gets.
         if reply.startswith(b"-") and self._is_worth_retry(attempt):
@@ -342,13 +345,13 @@ class Retries:
 
     def _since(self, attempt: _Attempt) -> float:
         """Return from when the time for retries counts: from the first refused try, or from the first lost reply."""
-        return attempt.began if denies_effect(attempt.reply) else attempt.job.retried_since or self._turn.now
+        return attempt.began if denies_effect(attempt.answer) else attempt.job.retried_since or self._turn.now
 
     def _is_worth_retry(self, attempt: _Attempt) -> bool:
-        is_transient = blames_cluster(attempt.reply) or attempt.reply == DISK_BUSY
+        is_transient = blames_cluster(attempt.answer) or attempt.answer == DISK_BUSY
         if not is_transient or not self._may_have_leader(attempt.series):
             return False
-        if not denies_effect(attempt.reply) or self._turn.now < attempt.began + self.patience_s():
+        if not denies_effect(attempt.answer) or self._turn.now < attempt.began + self.patience_s():
             return True
         return self._may_retry_for_long(attempt.job, since=attempt.began)
 
@@ -402,11 +405,11 @@ class Retries:
     def _resolve(self, attempt: _Attempt, ledger: Ledger | None) -> None:
         """Reply to a command of an ended series, or send it again. Without a ledger, its fate is unknown."""
         if ledger is None or (fate := fate_in(ledger, attempt.place)) is Fate.UNKNOWN:
-            attempt.deliver(attempt.reply or TIMED_OUT)
+            attempt.deliver(attempt.answer or TIMED_OUT)
         elif fate is Fate.REPLY_KEPT:
             attempt.deliver(ledger.replies[attempt.place])
         elif fate is Fate.REPLY_OMITTED:
-            attempt.deliver(attempt.reply if attempt.has_result() else _NOT_KEPT)
+            attempt.deliver(attempt.answer if attempt.has_result() else _NOT_KEPT)
         else:
             assert fate is Fate.NO_EFFECT
             if attempt.words[0] == WAIT:
@@ -414,7 +417,7 @@ class Retries:
             elif attempt.is_overtaken:
                 attempt.deliver(_OVERTAKEN)
             else:
-                self._retry(attempt.job, refusal=attempt.reply if denies_effect(attempt.reply) else b"")
+                self._retry(attempt.job, refusal=attempt.answer if denies_effect(attempt.answer) else b"")
 
     def _close(self, series: _Series, *, since: float) -> Generator[Step, Any, Ledger | None]:
         """Return the ledger of a series, or None if no leader has closed it in time."""

@@ -221,6 +221,26 @@ def test_a_write_of_the_leaders_own_client_survives_a_lost_ballot() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("line", ["INCR k", "GET k"])
+def test_a_leader_that_cannot_close_its_series_gives_no_reply_without_a_majority(line: str) -> None:
+    """A command has run here and waits for the replicas, when one that went to the former leader fails."""
+    lab = Lab()
+    scene, lost = lab.scene, lab.delay_commands()
+    scene.begin(lab.origin, "INCR other")
+    scene.run(0.02)
+    lost.remove()
+    scene.follow(lab.origin, *scene.replicas)
+    assert scene.call(lab.origin, "GET k") == b"10"
+    scene.trap(lambda message: message.asks(Kind.PROPOSE, Kind.CONFIRM))
+    reader = scene.begin(lab.origin, line)
+    scene.run(0.05)
+    scene.process(lab.leader).kill()
+    scene.wait_until(lambda: scene.node(lab.origin).forwarding._retries.running_count, step_s=0.0005)
+    scene.process(lab.third).kill()
+    assert scene.end(reader) in (["TIMEOUT"], ["NOQUORUM"])
+
+
+@pytest.mark.slow
 def test_a_reply_that_is_too_long_to_keep_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ledgers, "REPLY_BYTES_MAX", 6)
     lab = Lab()
