@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
+from types import SimpleNamespace
 
+import hiredis
 import pytest
 
 from respkv.background.local_node import LocalNode
@@ -12,8 +14,10 @@ from respkv.config import baseline
 from respkv.databases import DISTRIBUTED, stored
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.comparison import REMOVER_PREFIX
+from respkv.node import turns
 from respkv.simulation import short_run, verdict
 from respkv.simulation.backups.backups import Backups
+from respkv.simulation.backups.chains import Chains, _Link
 from respkv.simulation.checks import promises
 from respkv.simulation.checks.copies import check_startup_scans, comparable
 from respkv.simulation.checks.elements import check_elements
@@ -24,6 +28,7 @@ from respkv.simulation.mixed.edits import Edits, _Change
 from respkv.simulation.mixed.subscribers import Subscribers
 from respkv.simulation.mixed.unique_keys import UniqueKeys
 from respkv.simulation.operator.operator_desk import Desk, Host
+from respkv.simulation.process import MAIL_PER_TURN_MAX
 from respkv.simulation.scenario import Paging, Scenario
 from respkv.simulation.short_run import HINTS_S, check_hints_arrive
 from respkv.simulation.world import World
@@ -334,3 +339,20 @@ def test_only_anti_entropy_has_to_spread_an_actor_that_a_sync_has_made_up(interv
     stamp = records.stamp_at(record, 0)
     marked.context.intervals[REMOVER_PREFIX + bytes(6)] = [stamp, stamp + 1]
     assert (comparable(marked.pack(), scene.world) == comparable(record, scene.world)) == is_equal
+
+
+def test_a_result_of_the_disk_does_not_wait_behind_unread_sockets():
+    scene = Scene(nodes=1)
+    process, data = scene.process(0), [(turns.CLIENT_DATA, 1, b"")] * (MAIL_PER_TURN_MAX + 1)
+    process._mail = [*data, turns.LogDurable(1)]
+    assert process._take_mail(process.node) == [*data[1:], turns.LogDurable(1)]
+    assert process._mail == data[:1]
+
+
+@pytest.mark.parametrize(("database", "refused_at", "is_wrong"), [(1, 103, False), (1, 101, True), (0, 103, True)])
+def test_a_cut_may_have_a_linearizable_write_that_is_refused_only_later(database, refused_at, is_wrong):
+    world = World(Scenario(seed=1, linearizable=1))
+    set_history(world, (100, refused_at, "SET k 1", hiredis.ReplyError("NOQUORUM too few replicas; nothing was done")))
+    chains = Chains(world, random.Random(1))
+    chains._chains = [[_Link(database, [b"k"], world.history.requests[0])]]
+    assert len(list(chains.check(SimpleNamespace(values={(database, b"k"): b"1"}, ended=102)))) == is_wrong

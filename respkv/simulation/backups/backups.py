@@ -200,7 +200,14 @@ class Backups(Programs):
             for node in snapshot.cut.missing:
                 process = world.processes[world.index_of[node]]
                 is_kept = not process.wipes and not process.is_lost and Feature.COPIES not in world.scenario.features
-                if is_kept and node not in snapshot.cut.left_out and "damage" not in world.scenario.faults:
+                # The moment can come from a clock that is far ahead, on a node that has lost its disk since.
+                is_behind = world.skew_s() > GIVE_UP_S and process.node and process.node.clock.last <= moment
+                if (
+                    is_kept
+                    and not is_behind
+                    and node not in snapshot.cut.left_out
+                    and "damage" not in world.scenario.faults
+                ):
                     yield f"{snapshot} has no share of n{process.index}"
             if snapshot.cut.coverage > Coverage.NONE:
                 self.snapshots.append(snapshot)

@@ -86,7 +86,7 @@ class Chains:
             lacking = None
             for link in chain:
                 found, request = [(link.database, key) in snapshot.values for key in link.keys], link.request
-                if any(found) and (request.outcome is Outcome.REFUSED or request.invoked > snapshot.ended):
+                if any(found) and (self._was_refused(snapshot, link) or request.invoked > snapshot.ended):
                     yield f"{snapshot} has a write that was refused, or sent later: {request}"
                 if any(found) and lacking is not None:
                     yield f"{snapshot} has {request} without the write before it: {lacking}"
@@ -96,6 +96,11 @@ class Chains:
                     lacking = request
                     if request.replied < snapshot.began:
                         yield f"{snapshot} lacks an acknowledged write: {request}"
+
+    def _was_refused(self, snapshot: Snapshot, link: _Link) -> bool:
+        """A cut may have a proposal that had no majority yet, although the next leader drops and refuses its write."""
+        was_open = link.database == self._world.scenario.linearizable and link.request.replied > snapshot.ended
+        return link.request.outcome is Outcome.REFUSED and not was_open
 
     def _must_last(self, snapshot: Snapshot, link: _Link) -> bool:
         world = self._world

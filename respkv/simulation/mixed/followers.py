@@ -151,7 +151,9 @@ class Follower(Programs):
             yield f"a change stream has missed a change: {difference}"
         # An overflow hits the database with the most names.
         may_overflow = size_of(self._names) * len(self._patterns) > backlog_bytes_max(world.settings.memory_budget)
-        if self._rescans and not (self._has_flushed or scenario.loses_disks or world.wipes() or may_overflow):
+        # A power cut right after a freeze can take the only checkpoint that is left in the log.
+        may_lose_logs = scenario.loses_disks or world.wipes() or any(process.power_cuts for process in world.processes)
+        if self._rescans and not (self._has_flushed or may_lose_logs or may_overflow):
             yield f"the entries {self._rescans} ask for a rescan of db{FOLLOWED} without a reason"
 
     def check_outage(self) -> Iterator[str]:
