@@ -182,8 +182,9 @@ def test_stopped_process_does_not_finish_commands_that_have_timed_out(world: Fau
     # The answers to its reads have arrived, and it handles them before its timers.
     world.heal()
     world.go_on(PRIMARY)
-    assert is_timeout(client.receive())
     world.run(1.0)
+    # A node that wakes up closes its own clients.
+    assert (client.is_closed and not client.output) if asked == PRIMARY else is_timeout(client.receive())
     assert right("INCR", key) == 3
 
 
