@@ -90,6 +90,14 @@ def test_a_flood_only_slows_its_own_clients_down(flood):
     assert play(replace(flood_scenario(flood), load_s=3.0)).violations == []
 
 
+@pytest.mark.release
+def test_the_clients_of_a_leader_do_not_crowd_out_those_of_other_nodes():
+    world = World(replace(flood_scenario(replace(SINGLE_COMMANDS, work_s=2.0)), load_s=3.0))
+    assert list(play_flood(world)) == []
+    counts = Counter(each.node for each in world.history.requests if each.words[0] == b"RPUSH")
+    assert min(counts.values()) > 0.8 * max(counts.values())
+
+
 def test_the_clients_of_a_leader_get_their_share_while_all_commands_wait_for_its_disk():
     scenario = flood_scenario(Flood(database=LINEARIZABLE, connections=1200, depth=1, work_s=0.47))
     world = World(replace(scenario.configured({"maxmemory": "50000"}), memtable_bytes=1 << 14))

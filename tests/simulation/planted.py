@@ -717,7 +717,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "queue never refuses": flooded.test_commands_that_have_queued_for_a_long_gap_are_refused_and_their_connection_stays,
     "client without replies is refused": partial(flooded.test_a_client_that_reads_no_replies_is_never_refused, False),
     "skipped reply is a refusal": partial(flooded.test_a_command_without_a_reply_is_not_refused, flooded.SKIPPING),
-    "windows stay equal": partial(flooded.test_a_flood_only_slows_its_own_clients_down, flooded.SINGLE_COMMANDS),
+    "windows stay equal": flooded.test_the_clients_of_a_leader_do_not_crowd_out_those_of_other_nodes,
     "queued input is parsed at once": flooded.test_a_queued_pipeline_is_parsed_only_when_it_may_begin,
     "emptied key loses its expiry": partial(
         test_removals.test_a_write_that_survives_a_removal_keeps_its_expiry, *test_removals.LAST_MEMBER
