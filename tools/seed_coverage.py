@@ -86,7 +86,7 @@ def shards_with(features: set[Feature]) -> list[str]:
         scenario = draw_mixed(seed, forced=forced, without=set(Feature) - forced)
         # Small clusters are cheaper. Database 0 is only available next to its shards if switches of it succeed.
         if missing and scenario.nodes <= 4 and (not switches or (scenario.emptied == 0 and not scenario.faults)):
-            missing -= {one for one, other in search.play(scenario).pairs if other is Feature.SHARDS}
+            missing -= {each for pair in search.play(scenario).pairs if Feature.SHARDS in pair for each in pair}
     return search.result(missing)
 
 
