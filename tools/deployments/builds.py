@@ -14,10 +14,11 @@ import tempfile
 import tomllib
 from pathlib import Path
 
-from tools.deployments.checks import CONF, ROOT, FailedError, Workspace, need, probe, run
+from tools.deployments.checks import CONF, ROOT, FailedError, Workspace, attempt, need, probe, run
 from tools.deployments.engine import PROGRAMS, Engine, debian_source, started_engine
 
 LAST_RELEASE = "dc73aa5e"
+PROJECT, PINS = "pyproject.toml", "tools/pins/respkv.txt"
 PACKAGES = "python3,python3-venv,libpython3-dev,ca-certificates,netbase,tzdata,systemd,systemd-sysv,dbus"
 INSTALLED_BY_BUILDS = "gcc libc6-dev redis-tools"
 PATH = "/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -40,28 +41,39 @@ def base_name() -> str:
 
 
 def engine_with_base(workspace: Workspace) -> Engine:
-    engine, pins = workspace.once(started_engine), ROOT / "tools" / "pins" / "respkv.txt"
-    digest = hashlib.sha256(pins.read_bytes() + (PACKAGES + OFFLINE).encode()).hexdigest()[:12]
+    engine, projects = workspace.once(started_engine), [((ROOT / PROJECT).read_text(), (ROOT / PINS).read_text())]
+    shown = [attempt("git", "show", f"{LAST_RELEASE}:{path}") for path in (PROJECT, PINS)]
+    if not any(each.returncode for each in shown):
+        projects.append((shown[0].stdout, shown[1].stdout))
+    digest = hashlib.sha256(repr(([pins for _, pins in projects], PACKAGES, OFFLINE)).encode()).hexdigest()[:12]
     if not (archive := PROGRAMS / f"base-{digest}.tar").exists():
         for outdated in PROGRAMS.glob("base-*"):
             outdated.unlink()
-        _bootstrap(archive, pins)
+        _bootstrap(archive, projects)
     engine.shell(f"docker import -c 'ENV PATH={PATH}' -c 'ENV LANG=C.UTF-8' {archive} {base_name()}", within_s=BUILD_S)
     return engine
 
 
-def _bootstrap(archive: Path, pins: Path) -> None:
-    mmdebstrap, (mirror, release) = need("mmdebstrap", debian="mmdebstrap"), debian_source()
-    need("dpkg-scanpackages", debian="dpkg-dev")
-    print(f"  installing Debian {release} as the base image", flush=True)
-    file = tomllib.loads((ROOT / "pyproject.toml").read_text())
+def _download_wheels(folder: Path, project: str, pins: str) -> None:
+    file = tomllib.loads(project)
     extras = [
         name for extra in ("compile", "console", "s3") for name in file["project"]["optional-dependencies"][extra]
     ]
     # redis-py needs async-timeout with the Python 3.11.2 of Debian 12.
     wanted = *file["build-system"]["requires"], *file["project"]["dependencies"], *extras, "setuptools", "async-timeout"
+    (folder / "pins.txt").write_text(pins)
+    options = "--dest", folder / "wheels", "-c", folder / "pins.txt"
+    run(sys.executable, "-m", "pip", "download", *options, *wanted, within_s=BUILD_S)
+
+
+def _bootstrap(archive: Path, projects: list[tuple[str, str]]) -> None:
+    """`projects` has the texts of `PROJECT` and `PINS` for each release whose image is built on this base."""
+    mmdebstrap, (mirror, release) = need("mmdebstrap", debian="mmdebstrap"), debian_source()
+    need("dpkg-scanpackages", debian="dpkg-dev")
+    print(f"  installing Debian {release} as the base image", flush=True)
     with tempfile.TemporaryDirectory() as name:
-        run(sys.executable, "-m", "pip", "download", "--dest", f"{name}/wheels", "-c", pins, *wanted, within_s=BUILD_S)
+        for project, pins in projects:
+            _download_wheels(Path(name), project, pins)
         options = "--variant=apt", "--mode=root", f"--include={PACKAGES}", f"--customize-hook=set -e\n{OFFLINE}"
         private = "unshare", "--mount", "--propagation=private", "env", f"WHEELS={name}/wheels"
         words = *private, mmdebstrap, *options, release, f"{name}/base.tar", mirror
