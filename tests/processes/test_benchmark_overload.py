@@ -32,6 +32,12 @@ def test_row_judges_respkv(group, name, tmp_path):
     assert any(figure.goal for figure in figures_of(group, name, tmp_path))
 
 
+def test_a_capacity_is_never_zero(tmp_path):
+    options = table.Options(rounds=1, scale=0.02, sizes=[3], baseline=None, plot=None)
+    with options.running(table.OURS, tmp_path) as system:
+        assert table.Flooder(system, table.LOADS["set"], database=0).capacity(0.0001).rate > 0
+
+
 def test_the_curve_is_drawn_for_each_system(tmp_path):
     figures_of("curve", "curve", tmp_path, plot=tmp_path / "plot.svg")
     lines = ElementTree.parse(tmp_path / "plot.svg").findall("{*}polyline")

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from tools.benchmarks.loads.bench import System
 from tools.benchmarks.overload.crowd import Crowd, Period
-from tools.benchmarks.rows import percentile
+from tools.benchmarks.rows import RowTimeoutError, percentile
 from tools.cluster.wire import Word, packed, wire_to
 
 DEPTH = 32
@@ -28,6 +28,7 @@ KEYS = 10_000
 VALUE = "v" * 100
 QUIET_DATABASE = 3
 QUIET_PAUSE_S = 0.01
+SILENT_S_MAX = 10.0
 QUIET_COMMANDS: dict[str, Sequence[Word]] = {
     "HSET": ("HSET", "quiet", "f", 1),
     "PING": ("PING",),
@@ -144,9 +145,14 @@ class Flooder:
         return Measured(period, self.system.processor_s() - before_s)
 
     def capacity(self, seconds: float, *, depth: int = DEPTH) -> Measured:
+        """Other figures are divided by this one. So a period that is too short for any reply is repeated, longer."""
         with self.crowd(depth=depth, size=USUAL_CLIENTS) as crowd:
             crowd.run(seconds / 2, busy=USUAL_CLIENTS)
-            return self.measure(crowd, seconds, busy=USUAL_CLIENTS)
+            while (found := self.measure(crowd, seconds, busy=USUAL_CLIENTS)).rate <= 0:
+                if seconds > SILENT_S_MAX:
+                    raise RowTimeoutError(f"no command has succeeded in {seconds:.0f} s")
+                seconds *= 2
+            return found
 
 
 class Quiet(NamedTuple):
