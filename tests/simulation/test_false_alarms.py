@@ -25,6 +25,7 @@ from respkv.simulation.disk import ProcessDied
 from respkv.simulation.faults import Faults
 from respkv.simulation.history import Request
 from respkv.simulation.mixed.edits import Edits, _Change
+from respkv.simulation.mixed.range_removals import RangeRemovals, _Round
 from respkv.simulation.mixed.subscribers import Subscribers
 from respkv.simulation.mixed.unique_keys import UniqueKeys
 from respkv.simulation.operator.operator_desk import Desk, Host
@@ -356,3 +357,17 @@ def test_a_cut_may_have_a_linearizable_write_that_is_refused_only_later(database
     chains = Chains(world, random.Random(1))
     chains._chains = [[_Link(database, [b"k"], world.history.requests[0])]]
     assert len(list(chains.check(SimpleNamespace(values={(database, b"k"): b"1"}, ended=102)))) == is_wrong
+
+
+@pytest.mark.parametrize(
+    ("may_expire", "region", "is_wrong"), [(True, "us", False), (True, "eu", True), (False, "us", True)]
+)
+def test_a_write_of_another_region_after_the_expiry_undoes_the_removal_of_a_range(may_expire, region, is_wrong):
+    world = World(Scenario(seed=1, regions=("eu", "eu", "us")))
+    set_history(
+        world, (100, 101, "ZADD k 0 a 1 b", 2), (102, 103, "ZREMRANGEBYRANK k 0 1", 2), (104, 105, "ZADD k 0 c", 1)
+    )
+    fill, removal, write = world.history.requests
+    fill.region, removal.region, write.region = "eu", "eu", region
+    played = _Round(0, b"k", "eu", [b"a", b"b"], 0, 2, fill, removal, writes=[(b"c", write)], may_expire=may_expire)
+    assert len(list(RangeRemovals(world)._left(played, [b"b", b"c"]))) == is_wrong

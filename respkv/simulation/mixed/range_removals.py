@@ -5,7 +5,7 @@ fills a new key and removes a range. Once a second client sees the range shrink,
 causes a fault of its leader.
 
 Rule 1: After the reply, no member of the range is left, except those that were written meanwhile. That holds for the
-next command of the pipeline, and at rest.
+next command of the pipeline, and at rest, unless another region's write has undone an expiry of the key.
 Rule 2: No member outside the range is lost, and none that was written after the removal had begun.
 Rule 3: A refused removal has removed nothing. One that is sent alone is not refused for its size.
 """
@@ -61,9 +61,15 @@ class _Round:
     """The members that were written after the removal had begun."""
     ended_at: float = -NEVER
     """Earlier writes may be gone, because the key was deleted or has expired."""
+    may_expire: bool = False
 
     def in_range(self) -> list[bytes]:
         return self.names[self.start : self.stop]
+
+    def may_be_undone(self) -> bool:
+        """A region that writes the key without knowing that it has expired keeps its own copy, with all members."""
+        regions = {write.region for _, write in self.writes if write.outcome is not Outcome.REFUSED}
+        return self.may_expire and bool(regions - {self.region})
 
 
 class RangeRemovals(Programs):
@@ -175,6 +181,7 @@ class RangeRemovals(Programs):
         for request in (yield from self.call(played.database, [words], region=played.region)):
             if request.outcome is not Outcome.REFUSED:
                 played.ended_at = request.replied + wait_s if request.outcome is Outcome.DONE else NEVER
+                played.may_expire = words[0] == b"PEXPIRE"
                 if words == [b"FLUSHDB"]:
                     self._flushed_at = max(self._flushed_at, played.ended_at)
         yield wait_s + POLL_S
@@ -223,7 +230,7 @@ class RangeRemovals(Programs):
             yield f"the reply is not from {counts[0]} to {counts[-1]}"
         if may_be_lost(world, removal):
             return
-        seen = {"at rest": found}
+        seen = {} if played.may_be_undone() else {"at rest": found}
         if behind is not None and isinstance(behind.reply, list) and is_fresh(world, behind):
             seen["in its pipeline"] = [
                 name for name, score in zip(played.in_range(), behind.reply, strict=True) if score
