@@ -41,6 +41,22 @@ def restart(scene: Scene, index: int, *, hours: float) -> None:
     scene.process(index).start()
 
 
+def after_a_lone_start(*, missed: str, sent: list[str]) -> Scene:
+    """Node 0 misses a command while it is down, and gets others before it has heard a peer again."""
+    scene = Scene()
+    assert scene.ask(0, "SET first 1") == [b"OK"]
+    scene.process(0).kill()
+    scene.run(10.0)
+    assert scene.ask(1, missed) == [b"OK"]
+    scene.cut(*both_ways(0, 1, 2))
+    scene.process(0).start()
+    scene.run(0.1)
+    assert scene.ask(0, *sent) == [b"OK"] * len(sent)
+    scene.mend(*both_ways(0, 1, 2))
+    scene.wait_for_rest()
+    return scene
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("hours", [-25.0, 23.9, 25.0])
 def test_a_single_wrong_reading_of_the_clock_has_no_effect(hours: float) -> None:
@@ -151,16 +167,32 @@ def test_a_starting_node_serves_after_it_has_compared_clocks() -> None:
 
 @pytest.mark.slow
 def test_a_write_of_a_starting_node_that_hears_no_peer_has_a_stamp_of_the_present() -> None:
-    scene = Scene()
-    scene.process(0).kill()
-    scene.run(1.0)
-    assert scene.ask(1, "SET k old") == [b"OK"]
-    scene.cut(*both_ways(0, 1, 2))
-    scene.process(0).start()
-    assert scene.ask(0, "RESPKV QUORUM W 1", "SET k new") == [b"OK", b"OK"]
-    scene.mend(*both_ways(0, 1, 2))
-    scene.wait_for_rest()
+    scene = after_a_lone_start(missed="SET k old", sent=["RESPKV QUORUM W 1", "SET k new"])
     assert scene.ask(1, "GET k") == [b"new"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("missed", "sent", "read", "reply"),
+    [
+        ("SET k old", "FLUSHDB", "GET k", None),
+        ("FLUSHDB", "FT.CREATE i SCHEMA f TAG", "FT._LIST", [b"i"]),
+    ],
+)
+def test_a_command_without_a_quorum_has_such_a_stamp_too(missed: str, sent: str, read: str, reply: object) -> None:
+    assert after_a_lone_start(missed=missed, sent=[sent]).ask(1, read) == [reply]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("line", ["FLUSHDB", "CONFIG SET max-siblings 50"])
+def test_a_starting_node_that_knows_its_clock_to_be_wrong_does_not_stamp_with_it(line: str) -> None:
+    scene = Scene()
+    scene.process(2).kill()
+    restart(scene, 0, hours=1)
+    scene.run(10.0)
+    assert scene.node(0).context.coordinator.writes.is_clock_wrong
+    assert scene.ask(0, line) == [b"OK"]
+    assert are_stamps_true(scene)
 
 
 @pytest.mark.slow

@@ -33,7 +33,7 @@ def create(request: Request) -> Steps:
     context, name, given = request.context, request.words[1], request.words[2:]
     definition = parse_definition(name, without_exact(given))
     is_exact = len(definition.words) < len(given)
-    definition = with_start(definition, stamp=context.cluster.clock.next())
+    definition = with_start(definition, stamp=context.cluster.new_stamp())
     marked = words_to_store(definition, is_exact=is_exact)
     check_permissions(request, definition, READ)
     if definition.options_since_0_8_0 and (obstacle := context.upgrades.obstacle_to_release((0, 8))):

@@ -123,7 +123,7 @@ class Catalog:
             raise NoQuorumError(f"the definition of the index '{as_text(question.name)}' has changed. Try again")
 
     def _changed(self, changes: Mapping[Place, Words], config: SharedConfig) -> SharedConfig:
-        stamp = self._local.cluster.clock.next()
+        stamp = self._local.cluster.new_stamp()
         # An alias may also have lost its index across a network cut. It must not return with a new index of that name.
         staying = {place for place in self.defined if changes.get(place) != ()}
         aliases = [entry for entry in config.indexes.entries if entry.aliased is not None]
