@@ -1,5 +1,5 @@
 # Build it in the top folder: docker build -t respkv -f conf/Dockerfile .
-FROM python:3.11-slim AS build
+FROM python:3.14-slim AS build
 RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev && rm -rf /var/lib/apt/lists/*
 COPY pyproject.toml LICENSE /opt/respkv/
 COPY tools/wheel_hook.py /opt/respkv/tools/
@@ -14,14 +14,14 @@ RUN PIP_CONSTRAINT=/opt/respkv/tools/pins/respkv.txt PIP_BUILD_CONSTRAINT=/opt/r
     pip install --no-cache-dir "/opt/respkv[compile,console,s3]" && respkv compile
 RUN mkdir -p /usr/local/respkv-compiled && pip uninstall -y -q mypy mypy-extensions ast-serialize pathspec setuptools pip
 
-FROM python:3.11-slim
+FROM python:3.14-slim
 # The user is that of the Helm chart. Any other may write to /data too, for `docker run --user`.
 RUN apt-get update && apt-get install -y --no-install-recommends redis-tools && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 1000 --no-create-home respkv \
     && install -d -o respkv -g respkv -m 1777 /data && install -d -o respkv -g respkv /etc/respkv \
     && printf '#!/bin/sh\nexec respkv redis-server "$@"\n' > /usr/local/bin/redis-server \
     && chmod 755 /usr/local/bin/redis-server
-COPY --from=build /usr/local/lib/python3.11/site-packages /usr/local/lib/python3.11/site-packages
+COPY --from=build /usr/local/lib/python3.14/site-packages /usr/local/lib/python3.14/site-packages
 COPY --from=build /usr/local/respkv-compiled /usr/local/respkv-compiled
 COPY --from=build /usr/local/bin/respkv /usr/local/bin/
 LABEL org.opencontainers.image.title=respkv \

@@ -31,6 +31,7 @@ TOP = {
     "LICENSE",
     "CHANGELOG.md",
     ".gitignore",
+    ".python-version",
 }
 
 

@@ -24,14 +24,12 @@ def test_the_pins_hold_only_names_and_versions() -> None:
     assert [line for line in lines if not PIN.fullmatch(line)] == []
 
 
-@pytest.mark.parametrize("python", ["3.11", "3.12", "3.13", "3.14"])
 @pytest.mark.parametrize("kind", PINS_BY_KIND)
-def test_the_lock_covers_pyproject(python: str, kind: str) -> None:
+def test_the_lock_covers_pyproject(kind: str) -> None:
     """If this fails, run `python3 -m tools.programs --pin`."""
-    platform = {"python_version": python, "python_full_version": f"{python}.0"}
 
     def applying(lines: list[str]) -> list[Requirement]:
-        return [each for each in map(Requirement, lines) if not each.marker or each.marker.evaluate(platform)]
+        return [each for each in map(Requirement, lines) if not each.marker or each.marker.evaluate()]
 
     pins = applying(PINS_BY_KIND[kind].read_text().splitlines())
     locked = {pin.name: str(pin.specifier).removeprefix("==") for pin in pins}
@@ -75,6 +73,13 @@ def test_a_changed_lock_outdates_the_environment(tmp_path: Path) -> None:
         lock.write_text(text)
         printed.append(subprocess.check_output(command, cwd=tmp_path, text=True).splitlines())
     assert [old != new for old, new in zip(*printed, strict=True)] == [True, True]
+
+
+def test_all_files_name_the_same_python() -> None:
+    version = (ROOT / ".python-version").read_text().strip()
+    assert read_project()["project"]["requires-python"].startswith(f">={version},")
+    for name in ("conf/Dockerfile", "tools/environment.sh", "README.md", "docs/installing.md"):
+        assert set(re.findall(r"(?i)python[ :]?(3\.\d+)", (ROOT / name).read_text())) == {version}, name
 
 
 def test_the_image_is_built_with_the_lock() -> None:

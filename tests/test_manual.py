@@ -161,7 +161,7 @@ class Reader:
     def start(self, command: str, output: Path) -> None:
         """Start a command in the background. It ends with this process at the latest."""
         with output.open("wb") as file, warnings.catch_warnings():
-            # Python 3.12 warns of code between fork and exec while other threads run. This code takes no lock.
+            # Python warns of code between fork and exec while other threads run. This code takes no lock.
             warnings.simplefilter("ignore", DeprecationWarning)
             self.started.append(
                 subprocess.Popen(

@@ -80,7 +80,7 @@ def test_every_kind_of_the_simulator_has_a_share_and_only_measurements_pause_the
 from tools.seeds import KINDS, MEASUREMENT, simulate
 (kinds,) = simulate.build_parser()._mutually_exclusive_groups
 assert {action.option_strings[0] for action in kinds._group_actions} <= set(KINDS)
-lines = ["/v/python3.11 tools/benchmark.py --loads ", "python -m tools.chaos ", "vi soak.py ", "python test_soak.py "]
+lines = ["/v/python3.14 tools/benchmark.py --loads ", "python -m tools.chaos ", "vi soak.py ", "python test_soak.py "]
 assert [line for line in lines if MEASUREMENT.match(line.replace(" ", "\0").encode())] == lines[:2]
 """
     subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=True)

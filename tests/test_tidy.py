@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import re
 import tomllib
 from functools import cache
 from pathlib import Path
@@ -125,12 +124,6 @@ def test_functions_are_short() -> None:
         if function.lines > FUNCTION_LINES_MAX
     ]
     assert too_long == LONG_FUNCTIONS
-
-
-def test_no_pattern_repeats_a_group_possessively() -> None:
-    # Python before 3.11.5, as in Debian 12, matches such a pattern wrongly. An atomic group, `(?>...)`, does the same.
-    possessive = re.compile(r"[^(]\)[*+?]\+")
-    assert [path.name for path in (ROOT / "respkv").rglob("*.py") if possessive.search(path.read_text())] == []
 
 
 def test_file_names_say_what_is_inside() -> None:

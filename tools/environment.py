@@ -34,7 +34,7 @@ PYTHON = VENV / "bin" / "python"
 LOCK = ROOT / "tools" / "pins" / "respkv.txt"
 PINS_BY_KIND = {"runtime": LOCK.with_name("runtime.txt"), "compile": LOCK.with_name("compile.txt"), "dev": LOCK}
 """The part of the lock that each kind of environment has. Each includes those before it."""
-UV = "uv==0.13.15"
+UV = "uv==0.14.1"
 PIP_INSTALL = ["-m", "pip", "install", "--quiet", "--no-input", "--no-compile", "--disable-pip-version-check"]
 FIRST_IMPORTS = ("respkv.server.main", "respkv.cli.app")
 PURPOSES = {
@@ -58,7 +58,7 @@ def read_stamp(kind: str) -> tuple[str, str]:
     """Return the checksum of the launcher and the requirements from the stamp; both are empty if there is none."""
     try:
         mark, requirements = stamp_path(kind).read_text().splitlines()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return "", ""
     return mark, requirements
 

@@ -17,8 +17,8 @@ ensure_environment() {
 # shim of pyenv for a version that is not active.
 find_python() {
     bare=
-    for candidate in ${RESPKV_PYTHON:+"$RESPKV_PYTHON"} python3 python3.13 python3.12 python3.11 python3.14 python \
-        "${PYENV_ROOT:-${HOME:-}/.pyenv}"/versions/3.*/bin/python3 /usr/local/bin/python3; do
+    for candidate in ${RESPKV_PYTHON:+"$RESPKV_PYTHON"} python3.14 python3 python \
+        "${PYENV_ROOT:-${HOME:-}/.pyenv}"/versions/3.14*/bin/python3 /usr/local/bin/python3; do
         if ! "$candidate" "$root/tools/environment.py" check >/dev/null 2>&1; then
             [ "$candidate" != "${RESPKV_PYTHON:-}" ] || echo "respkv: RESPKV_PYTHON=$candidate is not $(python_needed)." >&2
             continue
@@ -30,7 +30,7 @@ find_python() {
         bare=$candidate
     done
     if [ -n "$bare" ]; then
-        echo "respkv: $bare cannot make virtual environments; on Debian, install python3-venv." >&2
+        echo "respkv: $bare cannot make virtual environments; on Debian and Ubuntu, install python3.14-venv." >&2
     else
         echo "respkv needs $(python_needed) and found none; RESPKV_PYTHON may name one." >&2
     fi

@@ -1,7 +1,7 @@
 """Renew `guards.txt`, which names for each source file the test files that run its lines: `python -m tools.guards`.
 
 Most tests reach the code through commands, so only running them shows what they guard. This runs all tests except
-those for a release, uncompiled, and needs Python 3.12 or later.
+those for a release, uncompiled.
 """
 
 from __future__ import annotations
@@ -85,8 +85,6 @@ def write_table() -> None:
 
 def main() -> int | str:
     argparse.ArgumentParser(description=__doc__).parse_args()
-    if not hasattr(sys, "monitoring"):
-        return "this needs Python 3.12 or later. In a clone without .venv, RESPKV_PYTHON names the Python to use"
     code = record()
     if code in {0, EXIT_TESTS_FAILED}:
         write_table()

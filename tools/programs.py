@@ -21,7 +21,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tools.environment import LOCK, PINS_BY_KIND, UV, read_project, requirements_of
+from tools.environment import LOCK, PINS_BY_KIND, ROOT, UV, read_project, requirements_of
 
 PACKAGES = {
     "redis-cli": "redis",
@@ -65,11 +65,11 @@ PROGRAM_OF_PACKAGE = {"seaweedfs": "weed", "kubernetes-helm": "helm", "bubblewra
 """The other programs have the names of their packages."""
 FOR_BENCHMARKS = {"etcd": ("etcd", "3"), "kvrocks": ("kvrocks", "2")}
 """Like `SERVERS`, but no test needs them. A program on PATH is preferred, so that any release can be measured."""
-SERVERS_FOLDER = Path(__file__).resolve().parents[1] / ".programs"
+SERVERS_FOLDER = ROOT / ".programs"
 """It is not on PATH, where Debian's redis-server is. Each server has its own folder, as all have a redis-server."""
 NPM_PACKAGES = {
     "bullmq": "6",
-    "ioredis": "5",
+    "ioredis": "6",
     "redis": "6",
     "socket.io": "4",
     "socket.io-client": "4",
@@ -78,7 +78,7 @@ NPM_PACKAGES = {
     "redis4": "npm:redis@4.7.1",
     "redis5": "npm:redis@5.12.5",
     "redis-om": "0.4.7",
-    "@langchain/core": "1.5.1",
+    "@langchain/core": "1.5.7",
     "@langchain/redis": "1.1.2",
     "@langchain/langgraph-checkpoint": "1.2.3",
     "@langchain/langgraph-checkpoint-redis": "1.0.11",
@@ -91,16 +91,15 @@ ENVIRONMENTS = {
         "redisvl==0.30.0",
         "redis-om==1.2.0",
         "langchain-redis==0.2.6",
-        "langgraph==1.3.6",
+        "langgraph==1.3.7",
         "langgraph-checkpoint-redis==0.5.2",
-        "litellm==1.115.1",
+        "litellm==1.117.1",
     ),
     # These two need older releases of redisvl: mem0 calls a method that 0.28 has removed, and LlamaIndex asks for 0.4.
     "mem0": ("mem0ai==2.2.1", "redis==8.2.1", "redisvl==0.27.2"),
     "llama-index": (
         "llama-index-core==0.14.26",
         "llama-index-vector-stores-redis==0.9.0",
-        "numpy>=2; python_version >= '3.12'",  # On 3.11 its redisvl needs numpy 1, which has no wheels for 3.13.
     ),
 }
 """Virtual environments, and their requirements. These libraries are large, and conflict, so they are not in `.venv`."""
@@ -286,14 +285,15 @@ def provide_environments() -> None:
 
 
 def _pin(path: Path, requirements: Iterable[str], *options: str) -> bool:
-    """Write a file of `PINS`, for all supported versions of Python. By default, versions that still fit are kept."""
-    command = ("compile", "-", "--universal", "--python-version", "3.11", "--no-header", "--no-annotate", *options)
+    """Write a file of `PINS`, for all platforms. By default, versions that still fit are kept."""
+    python = (ROOT / ".python-version").read_text().strip()
+    command = ("compile", "-", "--universal", "--python-version", python, "--no-header", "--no-annotate", *options)
     with tempfile.TemporaryDirectory() as folder:
         return _run_uv(Path(folder), *command, "--output-file", str(path), requirements="\n".join(requirements))
 
 
 def pin_respkv(*options: str) -> bool:
-    """Write the lock and its parts. Where possible, later versions of Python get the versions that CI tests on 3.11."""
+    """Write the lock and its parts."""
     for kind, path in reversed(PINS_BY_KIND.items()):
         own = options if path == LOCK else ("--constraints", LOCK.as_uri())
         wanted = requirements_of(read_project(), kind)

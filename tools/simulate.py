@@ -25,6 +25,7 @@ from __future__ import annotations
 import argparse
 import gc
 import itertools
+import multiprocessing
 import sys
 import time
 from collections import Counter
@@ -80,6 +81,8 @@ SMALL_NODES_MAX = 9
 PLANTED_SEEDS_MAX = 120
 RARE_SEEDS_MAX = 1000
 """For bugs that need two features and have no scene. The rarest show in less than one of a hundred seeds."""
+FORK = multiprocessing.get_context("fork")
+"""Workers share what has been imported."""
 
 # Collect garbage rarely, and never look at what has been imported.
 gc.freeze()
@@ -161,7 +164,7 @@ def run_seeds(options: argparse.Namespace) -> int:
     failed = reaped = reaping_seeds = cuts = 0
     pairs: Counter[Pair] = Counter()
     encounters: Counter[Encounter] = Counter()
-    with ProcessPoolExecutor(options.processes) as pool:
+    with ProcessPoolExecutor(options.processes, FORK) as pool:
         for verdict, seconds in pool.map(partial(play_seed, options=options), options.seeds, chunksize=2):
             failed += not verdict.passed
             pairs.update(verdict.pairs)
@@ -200,7 +203,7 @@ def run_one(options: argparse.Namespace) -> int:
 def run_coverage(options: argparse.Namespace) -> int:
     """Print what each search has missed. The exit code is 1 if anything never happened, or a seed failed."""
     failed = 0
-    with ProcessPoolExecutor(options.processes) as pool:
+    with ProcessPoolExecutor(options.processes, FORK) as pool:
         names = {pool.submit(search): name for name, search in SEARCHES.items()}
         for searched in as_completed(names):
             problems = searched.result()
@@ -216,7 +219,7 @@ def run_planted(options: argparse.Namespace) -> int:
     """
     missed, total_s = 0, 0.0
     print(f"{'planted bug':<44}{'found by':<15}{'after':<9}first violation")
-    with ProcessPoolExecutor(options.processes) as pool:
+    with ProcessPoolExecutor(options.processes, FORK) as pool:
         hunter = hunt_in_regions if options.regions else hunt_in_mixed if options.mixed else hunt
         bugs = options.planted or (REGION_BUGS if options.regions else MIXED_BUGS if options.mixed else list(BUGS))
         if options.gray:

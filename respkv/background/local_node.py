@@ -15,7 +15,7 @@ import math
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -60,7 +60,6 @@ SIDE_BY_SIDE_MAX = 8
 OVERDRAFT_SHARE = 8
 """A move waits for the tables while records exceed `maxmemory` by more than this part of it."""
 _encode = msgspec.msgpack.Encoder().encode
-T = TypeVar("T")
 Leaf = tuple[int, int]
 """(partition, number of the leaf)."""
 Leaves = tuple[int, int, int]
@@ -258,7 +257,7 @@ class LocalNode:
 
     # --- records
 
-    def when_loaded(self, keys: Sequence[bytes], action: Callable[[], T]) -> Generator[Result[T], Any, T]:
+    def when_loaded[T](self, keys: Sequence[bytes], action: Callable[[], T]) -> Generator[Result[T], Any, T]:
         """Run an action once all these keys are in memory, and return its result."""
         result: Result[T] = Result()
         self.load_queue.when_loaded(keys, lambda: result.set(action()))
@@ -303,7 +302,7 @@ class LocalNode:
         maxmemory = self.cluster.settings.memory_budget
         return self.store.frozen is None or not 0 < maxmemory + maxmemory // OVERDRAFT_SHARE < self.store.used_bytes
 
-    def wait_for_room(self, *, until: float = math.inf) -> Generator[Step, Any, None]:
+    def wait_for_room(self, *, until: float = math.inf) -> Generator[Step, Any]:
         if not self.has_room():
             yield Until(self.has_room, until)
 

@@ -190,7 +190,7 @@ class Background:
         self.has_worked = False
         """Whether any background work ran since the last beat."""
 
-    def step(self, *, is_urgent: bool = False) -> Generator[Rest, None, None]:
+    def step(self, *, is_urgent: bool = False) -> Generator[Rest]:
         """Wait for an idle turn, and pause beside clients. Urgent work takes all idle turns instead."""
         began = self._turn.now
         self.has_worked = True
@@ -201,7 +201,7 @@ class Background:
         if self.pace().is_sparing and now - began < REST_PATIENCE_S:
             yield Rest(now + min(PAUSE_RATIO * (now - began), PAUSE_S_MAX))
 
-    def rest(self, size: int, *, since: float, is_prompt: bool = True, sharers: int = 1) -> Generator[Rest, None, None]:
+    def rest(self, size: int, *, since: float, is_prompt: bool = True, sharers: int = 1) -> Generator[Rest]:
         """Pause after a piece of work, as `pause_s` says."""
         yield Rest(self._turn.now + self.pause_s(size, since, is_prompt=is_prompt, sharers=sharers))
 
@@ -215,7 +215,7 @@ class Background:
 
     def rest_in_move(
         self, size: int, *, since: float, is_limited: bool = True, takes_turns: bool = False
-    ) -> Generator[Pause, None, None]:
+    ) -> Generator[Pause]:
         """Pause after a step of a move that began at `since`. `size` includes `ROW_COST_BYTES` for each row.
 
         A node that answers passes `is_limited=False`, because the one that asks keeps to `handoff-rate-max`. This does
@@ -238,7 +238,7 @@ class Background:
         if until > now:
             yield Pause(until)
 
-    def rest_while_spare(self, size: int, *, since: float) -> Generator[Pause, None, None]:
+    def rest_while_spare(self, size: int, *, since: float) -> Generator[Pause]:
         """Pause after a step of a move on a node that no request waits for. Only `handoff-rate-max` limits it."""
         self.has_worked = True
         self._limited_at = max(self._limited_at, since) + size / self._settings.handoff_rate_max

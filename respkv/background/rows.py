@@ -167,7 +167,7 @@ class RowReader:
             rows = [row for row in rows if row[1]]
         return rows, next_hash
 
-    def await_scans(self) -> Generator[Step, Any, None]:
+    def await_scans(self) -> Generator[Step, Any]:
         """Wait until the scans of the tables have ended that are under way now."""
         tokens = list(self._scans)
         if tokens:

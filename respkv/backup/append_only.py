@@ -96,7 +96,7 @@ def _is_included(parts: list[Path], snapshot: files.File) -> bool:
             base = files.File(cast("bytes", data), whole_bytes_max=READ_BYTES, release=release)
             starts = [(first, len(data) - base.command_bytes), *((each, 0) for each in others)]
             return has_all_writes(snapshot, base=base, commands=partial(_commands_in, starts))
-    except (ClientError, OSError, ValueError):
+    except ClientError, OSError, ValueError:
         return False
 
 

@@ -58,7 +58,7 @@ def parse_time(text: str) -> int | None:
         return None
     try:
         time = dt.datetime.fromisoformat(text.strip().upper()).astimezone()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise RefusedError(f"--at takes `latest`, or a time such as 2026-03-01T14:05:00Z, not '{text}'") from None
     return (time - dt.datetime.fromtimestamp(0, dt.UTC)) // dt.timedelta(milliseconds=1)
 

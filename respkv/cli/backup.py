@@ -79,5 +79,5 @@ def _may_have_keys(path: Path) -> bool:
             file = files.File(cast("bytes", data), whole_bytes_max=0)
             has_keys = any(not isinstance(record, files.Library | files.Index) for record in file.records())
             return has_keys or file.command_bytes > 0
-    except (OSError, ClientError, ValueError):
+    except OSError, ClientError, ValueError:
         return True

@@ -93,7 +93,7 @@ def what_compiling_lacks() -> str | None:
     if not compiler or not shutil.which(compiler[0]):
         return f"the C compiler `{shlex.join(compiler)}` was not found. On Debian: apt-get install gcc"
     if not Path(sysconfig.get_path("include"), "Python.h").is_file():
-        return "Python's headers are missing. On Debian: apt-get install python3-dev"
+        return "Python's headers are missing. On Debian: apt-get install python3.14-dev"
     folder = compiled_folder().parent
     if not os.access(folder if folder.exists() else folder.parent, os.W_OK):
         return f"this user may not write to {folder}. Run `respkv compile` as the owner of the installation"

@@ -46,5 +46,5 @@ def _info(address: Address) -> dict[str, Any]:
     try:
         with connect(address, timeout_s=TIMEOUT_S) as client:
             return pairs_of(client.execute_command("INFO", "respkv"))
-    except (redis.RedisError, OSError):
+    except redis.RedisError, OSError:
         return {}

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from respkv.cli.copy_commands import TERMINAL, report_failures, sync_cluster
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, complain, progress_bar, say
@@ -51,8 +51,6 @@ ROUNDED: Final = (
     "It does that for every client, so these documents count as equal"
 )
 
-T = TypeVar("T")
-
 
 def run_following(origin: RedisNode, cluster: RedisNode, plan: Plan, *, is_once: bool = False) -> int:
     """Follow until SIGINT or SIGTERM, or with `is_once` until all keys are copied. Return the exit code."""
@@ -72,7 +70,7 @@ def run_following(origin: RedisNode, cluster: RedisNode, plan: Plan, *, is_once:
         except KeyboardInterrupt:
             complain(f"given up: {NOT_EQUAL}. To go on, run again with --replace")
             return EXIT_PROBLEM
-        except (RefusedError, UnreachableError):
+        except RefusedError, UnreachableError:
             report_failures(run.failures(), NOT_EQUAL)
             raise
 
@@ -146,7 +144,7 @@ class _Run:
         self._patiently(lambda: self._round(is_watching=False))
         return self._end()
 
-    def _patiently(self, work: Callable[[], T]) -> T:
+    def _patiently[T](self, work: Callable[[], T]) -> T:
         """Repeat some work until all servers answer."""
         failed_at, told = math.inf, ""
         while True:

@@ -172,7 +172,7 @@ def _copy_once(
         writer = Writer(cluster.in_database(min(targets.values())), tally, TERMINAL, is_expiry_absolute=False)
         count = 0 if match else sum(map(writer.write_library, libraries_of(first.nodes, tally)))
         sync_cluster(cluster.in_database(min(targets.values())), tally)
-    except (KeyboardInterrupt, UnreachableError):
+    except KeyboardInterrupt, UnreachableError:
         report(tally, place, "the import has not come to its end")
         raise
     counts = {("function library", "function libraries"): count, ("search index", "search indexes"): indexes.count}

@@ -326,7 +326,7 @@ def identity_of(node: NodeFolder) -> tuple[str, Ring] | None:
     state = node.folder / "state"
     try:
         its_id, ring = read_checked(state / NODE_FILE) or b"", decode_ring(read_checked(state / RING_FILE) or b"")
-    except (DamageError, msgspec.DecodeError):
+    except DamageError, msgspec.DecodeError:
         return None
     return (its_id.decode(), ring) if ring.epoch else None
 
@@ -436,7 +436,7 @@ def read_about(path: Path) -> About:
     try:
         formats.check_readable(msgspec.json.decode(text, type=Versioned).format, where=str(path))
         return msgspec.json.decode(text, type=About)
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         raise RefusedError(
             f'{path} is damaged; it should read like {{"nodes": 5, "founders": 5, "port": 7001}}'
         ) from None

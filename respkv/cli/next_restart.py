@@ -112,7 +112,7 @@ def _ask_all(target: Target, *, accepts_risks: bool) -> Round:
     """Raises RespkvError if waiting cannot help."""
     try:
         first = _view_of(target)
-    except (PasswordRefusedError, CommandRefusedError):
+    except PasswordRefusedError, CommandRefusedError:
         raise
     except NoAnswerError as error:
         return Round(str(error), has_answer=False)

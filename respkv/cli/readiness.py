@@ -42,7 +42,7 @@ def problem_among(addresses: Sequence[Address]) -> tuple[Address, str] | None:
             views[address] = view_of(address)
         except redis.AuthenticationError as error:
             return address, f"{WRONG_PASSWORD} ({error}). Give `respkv up` the present one with --requirepass"
-        except (redis.ConnectionError, redis.TimeoutError, OSError):
+        except redis.ConnectionError, redis.TimeoutError, OSError:
             return address, "does not answer yet"
         except redis.ResponseError as error:
             return address, f"answers {error}"

@@ -191,7 +191,7 @@ def _restore_file(
         raise RefusedError(f"cannot read {name}: {error.strerror}") from None
     except (ClientError, ValueError) as error:
         raise RefusedError(f"{name}: {error}; {tally.count} keys were restored") from None
-    except (KeyboardInterrupt, UnreachableError):
+    except KeyboardInterrupt, UnreachableError:
         report(tally, f"from {name}", "the restore has not come to its end")
         raise
     return report(tally, f"from {name}")

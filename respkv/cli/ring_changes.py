@@ -333,7 +333,7 @@ def resolved(name: str) -> set[str]:
         return set()
     try:
         found = socket.getaddrinfo(host, int(port), type=socket.SOCK_STREAM)
-    except (OSError, OverflowError, UnicodeError):
+    except OSError, OverflowError, UnicodeError:
         return set()
     return {str(Address(str(place[0]), int(port))) for *_, place in found}
 

@@ -88,7 +88,7 @@ class SlowLink:
             self._process.stdin.write(msgspec.json.encode(self._plan) + b"\n")
             self._process.stdin.flush()
             report = msgspec.json.decode(self._process.stdout.readline(), type=Report)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             raise RefusedError("the process of the slow link has ended") from None
         if report.problem:
             raise RefusedError(f"the slow link {report.problem}")

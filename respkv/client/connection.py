@@ -7,7 +7,7 @@ import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import redis
@@ -23,8 +23,6 @@ from respkv.errors import RespkvError
 LOOPBACK = "127.0.0.1"
 CONNECT_TIMEOUT_S = 3.0
 REPLY_TIMEOUT_S = 10.0
-
-T = TypeVar("T")
 
 
 class UnreachableError(RespkvError):
@@ -79,7 +77,7 @@ def connect(address: Address, *, timeout_s: float = REPLY_TIMEOUT_S) -> Any:
     place = {} if "path" in address.options else {"host": address.host, "port": address.port}
     options = {**usual, **address.options, **place, "protocol": 2}
     if options.get("connection_class") is redis.SSLConnection:
-        # Like the nodes and redis-cli, accept a CA without keyUsage. Python refuses it from 3.13 on.
+        # Like the nodes and redis-cli, accept a CA without keyUsage. By default, Python refuses it.
         options["ssl_exclude_verify_flags"] = [ssl.VERIFY_X509_STRICT]
     client = redis.Redis.from_pool(redis.ConnectionPool(**options))
     client.response_callbacks.clear()
@@ -130,7 +128,7 @@ def explained(address: Address) -> Iterator[None]:
         ) from None
 
 
-def report_of(client: Any, form: type[T], *words: str | bytes) -> T:
+def report_of[T](client: Any, form: type[T], *words: str | bytes) -> T:
     """Run a subcommand of RESPKV whose reply is JSON."""
     reply = client.execute_command("RESPKV", *words)
     if not isinstance(reply, bytes):

@@ -7,7 +7,7 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import compress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import redis
 from redis.exceptions import ClusterDownError, NoPermissionError
@@ -23,10 +23,9 @@ REPEATED: Final = ("BUSY", "NOQUORUM", "TIMEOUT")
 """What a cluster answers while it is overloaded or nodes are down."""
 
 Command = Sequence[bytes | int]
-T = TypeVar("T")
 
 
-def batched(things: Iterable[T], size_of: Callable[[T], int], bytes_max: int) -> Iterator[list[T]]:
+def batched[T](things: Iterable[T], size_of: Callable[[T], int], bytes_max: int) -> Iterator[list[T]]:
     """Divide keys or elements into batches for one round trip each."""
     batch: list[T] = []
     batch_bytes = 0
@@ -103,7 +102,7 @@ class RedisNode:
             places = [place for place in range(len(commands)) if place // together in runs]
             for place, reply in zip(places, self._send([commands[place] for place in places]), strict=True):
                 replies[place] = reply
-        self._refusal = next(compress(replies, map(_may_repeat, commands, replies)), None)
+        self._refusal = next(compress(replies, map(_may_repeat, commands, replies, strict=False)), None)
         return replies
 
     def ask_once(self, commands: Sequence[Command]) -> list[Any]:

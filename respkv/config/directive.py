@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass, field
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from respkv.config.command_names import is_known_command
 from respkv.config.quoting import in_quotes, split_words
@@ -30,15 +30,13 @@ FURTHER_EVENTS = "ocaSTIV"
 
 _MEMORY_UNITS = {"": 1, "b": 1, "k": 1000, "kb": 1024, "m": 1000**2, "mb": 1024**2, "g": 1000**3, "gb": 1024**3}
 
-T = TypeVar("T")
-
 
 class InvalidArgumentError(Exception):
     """An argument that its directive does not take. The message says why, in Redis's words."""
 
 
 @dataclass(eq=False)
-class Directive(Generic[T]):
+class Directive[T]:
     """A directive, declared as an attribute of its group. Its name is the attribute's name with dashes."""
 
     default: str
@@ -382,7 +380,7 @@ AnyDirective = Directive[Any]
 
 
 @dataclass(eq=False)
-class DatabaseDirective(Directive[T | None]):
+class DatabaseDirective[T](Directive[T | None]):
     """A directive of one database, such as `db2-read-quorum`. An empty argument unsets it; its value is then None."""
 
     _: KW_ONLY
@@ -399,7 +397,7 @@ class DatabaseDirective(Directive[T | None]):
         return [""] if value is None else self.kind.words(value)
 
 
-class PerDatabase(Generic[T]):
+class PerDatabase[T]:
     """Declares `dbN-NAME` for each database, with the arguments of another kind of directive."""
 
     def __init__(self, kind: Directive[T], *, is_shared: bool = True) -> None:

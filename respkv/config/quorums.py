@@ -28,7 +28,7 @@ class Quorums(NamedTuple):
 
         Reads and writes by these quorums overlap with those by either of the two.
         """
-        return Quorums(*map(max, self, other))
+        return Quorums(*map(max, self, other, strict=True))
 
     def cut(self) -> Quorums:
         """Return the quorums with no number above n."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Container, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from respkv.config.database_directives import LINEARIZABLE, OF_DATABASES, Databases
 from respkv.config.directive import AnyDirective, PerDatabase
@@ -17,8 +17,6 @@ from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, is_loopba
 from respkv.config.legacy import SupersededValues
 from respkv.config.ports import SENTINEL, SHARD, STANDALONE, ClientAddress, Port
 from respkv.errors import ConfigurationError
-
-T = TypeVar("T")
 
 CLIENTS_BYTES_MIN = 128 << 10
 """The least that a percentage in `maxmemory-clients` means, as in Redis."""
@@ -59,7 +57,7 @@ class Settings(SupersededValues, AllGroups):  # The groups tell the type checker
         """Return the databases that are set to be linearizable."""
         return tuple(each.database for each in Databases.consistency.each if self.value(each) == LINEARIZABLE)
 
-    def of_database(self, family: PerDatabase[T], database: int) -> T | None:
+    def of_database[T](self, family: PerDatabase[T], database: int) -> T | None:
         """Return the value of a directive in `Databases` for one database, or None if it is unset."""
         value: T | None = self.value(family.each[database])
         return value

@@ -38,7 +38,7 @@ from respkv.transport.bounds import bytes_in
 from respkv.versions.clock import HybridClock
 from respkv.versions.records import newest_stamp_of, stamp_of, stamped
 
-Learning = Generator[Request | Write, list[bytes], None]
+Learning = Generator[Request | Write, list[bytes]]
 """Besides requests, it yields writes that are decided. The caller merges each into its store before it goes on."""
 KEY_OVERHEAD_BYTES: Final = 100
 

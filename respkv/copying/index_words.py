@@ -67,7 +67,7 @@ def words_in(reply: Any, *, prefix: bytes = b"") -> tuple[bytes, ...]:
         raise ValueError(f"respkv has no {error}, so the index would find other documents") from None
     except KeyError as error:
         raise ValueError(f"FT.INFO does not tell its {error.args[0].decode()}") from None
-    except (TypeError, ValueError, AttributeError):
+    except TypeError, ValueError, AttributeError:
         raise ValueError("the reply to FT.INFO has an unknown form") from None
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable
 from functools import partial
-from typing import TypedDict, TypeVar, Unpack
+from typing import TypedDict, Unpack
 
 from respkv.engine.context import Handler, Request
 from respkv.engine.plans.cross_partition import run_across
@@ -21,8 +21,6 @@ from respkv.leader.notifications import CLASS_OF, NO_EVENT, KeyEvents
 from respkv.resp.writer import OK, array, simple
 from respkv.transport.steps import Steps, Write
 
-AnyHandler = TypeVar("AnyHandler", bound=Handler)
-AnyRun = TypeVar("AnyRun", bound=Run)
 FLAGS = frozenset({
     "admin", "allow_busy", "blocking", "denyoom", "fast", "loading", "movablekeys", "no_async_loading", "no_auth",
     "no_mandatory_keys", "no_multi", "noscript", "pubsub", "readonly", "skip_monitor", "skip_slowlog", "stale", "write",
@@ -115,7 +113,7 @@ def _checked(feature: Feature, run: Run) -> Run:
     return check_and_run
 
 
-def command(
+def command[AnyHandler: Handler](
     syntax: str,
     *,
     arity: int = 0,
@@ -181,7 +179,7 @@ Across = Callable[["Request", Command], "bytes | Steps"]
 """Runs a command whose keys are in several partitions."""
 
 
-def key_command(
+def key_command[AnyRun: Run](
     syntax: str,
     *,
     flags: str,
@@ -215,7 +213,7 @@ def key_command(
     return add
 
 
-def write_command(
+def write_command[AnyRun: Run](
     syntax: str,
     *,
     flags: str,
@@ -254,7 +252,7 @@ read_command = partial(key_command, where=Where.HERE, across=run_on_records)
 """Add a function that only reads. It runs on the leader of its keys if it is a part of a script or a transaction."""
 
 
-def internal(
+def internal[AnyRun: Run](
     name: bytes,
     *,
     keys: KeyPositions = FIRST,
@@ -284,7 +282,7 @@ def internal(
     return add
 
 
-def at_leader(name: str) -> Callable[[AnyRun], AnyRun]:
+def at_leader[AnyRun: Run](name: str) -> Callable[[AnyRun], AnyRun]:
     """Add what a command does on the leader of its keys.
 
     Its handler is for calls that need no leader, or for several of them.
@@ -327,7 +325,7 @@ def help_subcommand(name: str, *, categories: str = "") -> None:
         return array([simple(line) for line in lines])
 
 
-def script_command(syntax: str, *, since: str, **facts: Unpack[Facts]) -> Callable[[AnyRun], AnyRun]:
+def script_command[AnyRun: Run](syntax: str, *, since: str, **facts: Unpack[Facts]) -> Callable[[AnyRun], AnyRun]:
     """Add a command that runs a script. Those whose names end with _RO may not write."""
     name = syntax.partition(" ")[0]
     writes = facts["writes"] = not name.endswith("_RO")

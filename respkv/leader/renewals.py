@@ -38,7 +38,7 @@ RENEW: Final = RpcMethod("renew", argument=packed(list[Database]), answer=packed
 """The argument is the databases that are about to be flushed. The answer is the latest stamp of the former actor."""
 
 
-def end_totals(coordinator: Coordinator, databases: Sequence[int]) -> Generator[Step, Any, None]:
+def end_totals(coordinator: Coordinator, databases: Sequence[int]) -> Generator[Step, Any]:
     """Before a flush with several regions, ask all nodes to continue as new actors, and advance the clock past them.
 
     A node that does not answer does not prevent the flush.

@@ -301,7 +301,7 @@ class _Leadership:
             for job in passed:
                 self._owner.pass_on(job, self._follower)
 
-    def _get_ready(self) -> Generator[Step, Any, None]:
+    def _get_ready(self) -> Generator[Step, Any]:
         had_ballot, late = bool(self.proposer.ballot), self._open
         self._open = None
         yield from self._take_over() if late is None else self._learn(late[0], late=late[1])
@@ -310,7 +310,7 @@ class _Leadership:
             self._owner.takeovers_total += 1
             self._turn.events.append(("verbose", f"this node leads {name_of_group(self._group)} now"))
 
-    def _take_over(self) -> Generator[Step, Any, None]:
+    def _take_over(self) -> Generator[Step, Any]:
         local, acceptor, group = self._local, self._local.acceptor, self._group
         former = yield from local.when_loaded(acceptor.hidden_keys(group), lambda: node_of(acceptor.promise(group)))
         if former != local.me and former in local.table.usable - local.table.suspects:
@@ -319,7 +319,7 @@ class _Leadership:
         highest = yield from local.when_loaded(acceptor.hidden_keys(group), lambda: acceptor.ballot(group))
         yield from self._learn(self.proposer.take_over(highest))
 
-    def _learn(self, learning: Learning, *, late: Request | None = None) -> Generator[Step, Any, None]:
+    def _learn(self, learning: Learning, *, late: Request | None = None) -> Generator[Step, Any]:
         """Carry out the proposer's requests, and merge the decided writes. `late` is a request to finish first."""
         step = next(learning, None) if late is None else late
         while step is not None:
@@ -343,7 +343,7 @@ class _Leadership:
         if self._local.replica.holds[self._home]:
             self._local.store.merge_pairs(write)
 
-    def _ask(self, batch: CommandBatch) -> Generator[Step, Any, None]:
+    def _ask(self, batch: CommandBatch) -> Generator[Step, Any]:
         """Read the keys that were not used under this ballot. Commands that still lack a key leave the batch."""
         unknown = self.proposer.unknown(batch.keys)
         if unknown and self._owner.limit_known_keys(self):
@@ -389,7 +389,7 @@ class _Leadership:
                 job.hops_count = HOPS_MAX - 1
                 self._owner.pass_on(job, self._coordinator.table.first_live[self._home])
 
-    def _decide(self, batch: CommandBatch) -> Generator[Step, Any, None]:
+    def _decide(self, batch: CommandBatch) -> Generator[Step, Any]:
         proposer = self.proposer
         if self._coordinator.load_queue.is_unneeded():
             write = self._rehearse(batch)
@@ -505,7 +505,7 @@ class _Leadership:
         for job in batch.take_late(now):
             job.fail(NO_MAJORITY)
 
-    def _try_again(self, batch: CommandBatch, *, follower: NodeId, is_late: bool) -> Generator[Step, Any, None]:
+    def _try_again(self, batch: CommandBatch, *, follower: NodeId, is_late: bool) -> Generator[Step, Any]:
         """Retry the commands that have had no effect, after a pause. The ballot is kept only after a late round."""
         turn = self._turn
         if not is_late:

@@ -29,7 +29,7 @@ ANSWER_TIMEOUTS: Final = 0.2
 
 def check_nodes(
     nodes: list[NodeId], batch: CommandBatch, *, waits: BlockedCommands, coordinator: Coordinator
-) -> Generator[Step, Any, None]:
+) -> Generator[Step, Any]:
     """Ask some nodes whether they run, and send back the waits of those that do not answer."""
     round_trip_s = max([coordinator.deadlines.far_peers.get(node, 0.0) for node in nodes])
     answers = yield from WAITS.ask(

@@ -166,13 +166,13 @@ class Stopping:
             yield from self._answer_peers()
         return b""
 
-    def _shorten_log(self) -> Generator[Step, Any, None]:
+    def _shorten_log(self) -> Generator[Step, Any]:
         persistence, until = self._persistence, min(self._turn.now + FREEZE_S, self._deadline - LAST_COMMANDS_S)
         if persistence.has_long_log():
             persistence.freeze_soon()
         yield from self._await(lambda: not persistence.hurry(), until=until)
 
-    def _close_clients(self) -> Generator[Step, Any, None]:
+    def _close_clients(self) -> Generator[Step, Any]:
         admission = self._admission
         admission.drain(is_patient=True, spares_scripts=True)
         while not (yield from self._await(admission.is_drained, until=self._turn.now + DISMISSAL_S)):
@@ -189,7 +189,7 @@ class Stopping:
             not local.membership.application_value(node, published.REFUSES) for node in owners
         )
 
-    def _answer_peers(self) -> Generator[Step, Any, None]:
+    def _answer_peers(self) -> Generator[Step, Any]:
         everywhere = self._local.live.shares_databases()
         # A command that is passed on to another region may take as long as its sender waits.
         passed_on_s = PASSED_ON_TIMEOUTS * self._local.coordinator.request_timeout_s if everywhere else 0.0

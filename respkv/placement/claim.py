@@ -25,11 +25,10 @@ from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from itertools import pairwise
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from respkv.placement.runs import SMALL_RING, Runs
 
-T = TypeVar("T")
 VACANT = -1
 """The imaginary node that holds the places without a node."""
 BATCH_SHARE = 8
@@ -119,7 +118,7 @@ def _shares(
     return shares
 
 
-def _divide(amount: float, weights: Mapping[T, int], limits: Mapping[T, int]) -> dict[T, float]:
+def _divide[T](amount: float, weights: Mapping[T, int], limits: Mapping[T, int]) -> dict[T, float]:
     """Divide an amount by weight. Those who would exceed their limit get the limit, and the others divide the rest."""
     shares: dict[T, float] = {}
     while True:

@@ -28,7 +28,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import cache, cached_property
 from itertools import islice
 from types import MappingProxyType
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -39,7 +39,6 @@ from respkv.placement.layout import Layout
 from respkv.placement.packing import NOBODY, OPTIONAL_DEFAULTS, PackedMember, pack_rows
 from respkv.placement.runs import keeps_runs
 
-T = TypeVar("T")
 RING_SIZE_MIN = 16
 RING_SIZE_MAX = 16384
 EPOCH_MAX = 2**32 - 1
@@ -194,7 +193,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
             return number, self.layout.first(self.group_of(number))
         return self.layout.partitions_of_set(number)
 
-    def by_partition(self, values: list[T], *, missing: T) -> list[T]:
+    def by_partition[T](self, values: list[T], *, missing: T) -> list[T]:
         """Return a value for each partition of the layout, given one for each replica set."""
         layout, found = self.layout, values[: self.size]
         for value in values[self.size :]:

@@ -10,12 +10,11 @@ Rule 2: A command spends before it allocates much, and before it changes anythin
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from respkv.errors import Outcome, RefusalError
 from respkv.pulse import PULSE
 
-Name = TypeVar("Name")
 PART_BYTES: Final = 128
 """About what an element takes in lists and dictionaries besides its own bytes. It counts where the request does not
 bound their number."""
@@ -43,7 +42,7 @@ class Budget:
         self.spend(len(part))
         return part
 
-    def look_up(self, names: Iterable[Name], find: Callable[[Name], bytes | None]) -> list[bytes | None]:
+    def look_up[Name](self, names: Iterable[Name], find: Callable[[Name], bytes | None]) -> list[bytes | None]:
         """Return the value of each name.
 
         A repeated one counts each time, but is found only once, so that a refusal takes no time.

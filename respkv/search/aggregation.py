@@ -256,7 +256,7 @@ def _start_rows(
                 row[item.name] = value
         return row
 
-    return map(row_of, rows.tolist(), scores, distances)
+    return map(row_of, rows.tolist(), scores, distances, strict=False)
 
 
 def _measured_row(request: Aggregation, score: float, distances: tuple[float | None, ...]) -> Row:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from respkv.datatypes.json.paths import Path, parse_path
 from respkv.datatypes.json.selectors import Search as Walk
@@ -15,7 +15,7 @@ from respkv.search.definitions import GEO, NUMERIC, TAG, Definition, Field, Spac
 from respkv.search.places import parse_place
 from respkv.search.vectors import Vector, vector_from_bytes, vector_from_numbers
 
-Source: TypeAlias = dict[bytes, bytes] | bytes | Json
+type Source = dict[bytes, bytes] | bytes | Json
 """A hash, or a JSON document: its compact text, or its value."""
 Values = tuple[Any, ...]
 """The indexed value of each field: None if it is missing, bytes for a tag, a text or a place, a float for a number,
@@ -253,7 +253,7 @@ class Reader:
         self.cost_ns = 2000
         try:
             value = _indexed(field, self._values(field.path)) if field.path else _from_hash(field, self._source)
-        except (ValueError, ClientError):
+        except ValueError, ClientError:
             # While FT.ALTER adds the field, the former index still finds documents whose value does not fit it.
             return self._load_as_stored(item)
         self.cost_ns += 300 * len(value) if type(value) is tuple else 0

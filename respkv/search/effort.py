@@ -5,11 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator
 from heapq import merge
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
-Result = TypeVar("Result")
-Item = TypeVar("Item")
-Sliced = Generator[None, None, Result]
+type Sliced[Result] = Generator[None, None, Result]
 """Work that yields between its slices, and returns its result."""
 
 SLICE_NS = 4_000_000
@@ -33,7 +31,7 @@ class Effort:
         return True
 
 
-def finish(work: Sliced[Result]) -> Result:
+def finish[Result](work: Sliced[Result]) -> Result:
     """Run all slices at once."""
     try:
         while True:
@@ -43,14 +41,16 @@ def finish(work: Sliced[Result]) -> Result:
         return result
 
 
-def consumed(items: list[Item]) -> Iterator[Item]:
+def consumed[Item](items: list[Item]) -> Iterator[Item]:
     """Go through a list and empty it, so that its items are freed one by one and not all in the last slice."""
     items.reverse()
     while items:
         yield items.pop()
 
 
-def sort_in_slices(items: list[Item], key: Callable[[Item], Any], effort: Effort, *, key_ns: int) -> Sliced[list[Item]]:
+def sort_in_slices[Item](
+    items: list[Item], key: Callable[[Item], Any], effort: Effort, *, key_ns: int
+) -> Sliced[list[Item]]:
     """Return the items in order. The sort is stable. `key_ns` is the cost of one call of `key`."""
     keyed: list[tuple[Any, int]] = []
     runs = []

@@ -74,7 +74,7 @@ def arithmetic(operation: Callable[..., float]) -> Callable[..., Value]:
             return None
         try:
             return float(operation(*map(as_number, values)))
-        except (ArithmeticError, ValueError):
+        except ArithmeticError, ValueError:
             return math.nan
 
     return apply
@@ -129,7 +129,7 @@ def _format_time(seconds: Value, pattern: Value = _ISO) -> Value:
         return None
     try:
         return (_EPOCH + timedelta(seconds=math.floor(as_number(seconds)))).strftime(_time_format(pattern)).encode()
-    except (ArithmeticError, ValueError):
+    except ArithmeticError, ValueError:
         return None
 
 
@@ -138,7 +138,7 @@ def _parse_time(text: bytes, pattern: bytes) -> Value:
     try:
         moment = datetime.strptime(as_text(text[:200]), spelled)  # noqa: DTZ007 - UTC unless the text has a zone
         return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
-    except (ValueError, ArithmeticError, re.error):
+    except ValueError, ArithmeticError, re.error:
         return None
 
 

@@ -84,5 +84,5 @@ def resident_bytes() -> int:
     """Return the memory that this process takes now, or its peak where the system does not tell."""
     try:
         return int(Path("/proc/self/statm").read_text().split()[1]) * PAGE_BYTES
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024

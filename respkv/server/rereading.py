@@ -40,7 +40,7 @@ class _Files:
                 if start.settings.aclfile:
                     self._read_and_keep(located(start.settings.aclfile, start.settings))
                 self._last = Reread(start.settings, read_conf_lines(start).users())
-        except (ConfigurationError, OSError):
+        except ConfigurationError, OSError:
             self._last = None
         return self._last
 

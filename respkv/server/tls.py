@@ -191,7 +191,7 @@ def _choose_ciphers(context: ssl.SSLContext, settings: Settings) -> None:
     if settings.tls_ciphers:
         try:
             context.set_ciphers(settings.tls_ciphers)
-        except (ssl.SSLError, ValueError):
+        except ssl.SSLError, ValueError:
             raise ConfigurationError(f"tls-ciphers {settings.tls_ciphers} selects no cipher of TLS 1.2") from None
     if settings.tls_ciphersuites and context.maximum_version != ssl.TLSVersion.TLSv1_2:
         allowed = {name.strip() for name in settings.tls_ciphersuites.split(":")}

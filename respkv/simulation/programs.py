@@ -8,7 +8,6 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Callable, Generator, Iterator
-from typing import TypeAlias
 
 from respkv.simulation.clients import Reader
 from respkv.simulation.cuts import Snapshot
@@ -16,9 +15,9 @@ from respkv.simulation.history import Outcome, Request
 from respkv.simulation.process import Process
 from respkv.simulation.world import World
 
-Wait: TypeAlias = "float | Reader | list[Program]"
-Program: TypeAlias = Generator[Wait, None, None]
-Packet: TypeAlias = list[list[bytes]]
+type Wait = float | Reader | list[Program]
+type Program = Generator[Wait]
+type Packet = list[list[bytes]]
 
 
 class Programs:

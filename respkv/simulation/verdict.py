@@ -132,7 +132,7 @@ def _judge(scenario: Scenario, *, keep_trace: bool) -> Verdict:
         found += load.check_history(backups.snapshots) if load else ()
         found += encounters.check_loading([*world.history.requests, *(load.history.requests if load else ())])
         found += () if found else mortal.check_at_end()
-    except (Exception, ProcessDied):  # A node also dies when a check reads a row that it lacks.
+    except Exception, ProcessDied:  # A node also dies when a check reads a row that it lacks.
         found = [traceback.format_exc()]
     found += world.trace.problems
     if len(found) > VIOLATIONS_MAX:

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 import msgspec
 
 from respkv.errors import PeerProtocolError
 
-Shape = TypeVar("Shape")
 
-
-def decoder(shape: type[Shape]) -> Callable[[bytes], Shape]:
+def decoder[Shape](shape: type[Shape]) -> Callable[[bytes], Shape]:
     """Return a function that decodes messages of this type. It raises PeerProtocolError for all others."""
     decode: Callable[[bytes], Shape] = msgspec.msgpack.Decoder(shape).decode
 

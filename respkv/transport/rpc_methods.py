@@ -19,7 +19,7 @@ neither as bytes nor when it is decoded. The number 45 is that byte in msgpack, 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Mapping, Sequence
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -27,9 +27,6 @@ from respkv.ids import NodeId
 from respkv.transport.codec import decoder
 from respkv.transport.steps import Rpc, RpcRequest
 
-T = TypeVar("T")
-Argument = TypeVar("Argument")
-Answer = TypeVar("Answer")
 UNKNOWN_RPC: Final = b"-ERR unknown call\r\n"
 """The answer of an earlier release that lacks the RPC."""
 SHORT_45: Final = b"-"
@@ -38,7 +35,7 @@ _LONG_45: Final = b"\xcc-"
 _pack: Final = msgspec.msgpack.Encoder().encode
 
 
-class Codec(Generic[T]):
+class Codec[T]:
     """How values of one type are sent."""
 
     def __init__(self, *, encode: Callable[[T], bytes], decode: Callable[[bytes], T]) -> None:
@@ -52,7 +49,7 @@ def _encode(value: object) -> bytes:
     return _LONG_45 if body == SHORT_45 else body
 
 
-def packed(shape: type[T]) -> Codec[T]:
+def packed[T](shape: type[T]) -> Codec[T]:
     """Return the codec for a type in msgpack."""
     return Codec(encode=_encode, decode=decoder(shape))
 
@@ -73,7 +70,7 @@ class RpcHandler:
         self.serve = serve
 
 
-class Answers(Generic[T]):
+class Answers[T]:
     """What the nodes have answered to one RPC. All fields keep the order of the step's result."""
 
     def __init__(self, raw: Mapping[NodeId, Any]) -> None:
@@ -101,7 +98,7 @@ class Answers(Generic[T]):
         return [node for node in self.nodes if node not in self.good]
 
 
-class RpcMethod(Generic[Argument, Answer]):
+class RpcMethod[Argument, Answer]:
     """The declaration of an RPC."""
 
     def __init__(self, name: str, *, argument: Codec[Argument], answer: Codec[Answer]) -> None:

@@ -17,11 +17,9 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from respkv.ids import NodeId
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -99,7 +97,7 @@ class Rest:
     until: float
 
 
-class Result(Generic[T]):
+class Result[T]:
     """Wait for a value that a callback delivers. The operation goes on as soon as the value is set.
 
         rows: Result[Rows] = Result(timeout_s=5.0)

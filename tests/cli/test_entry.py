@@ -105,12 +105,12 @@ def test_the_launcher_passes_over_a_python_that_is_too_new(tmp_path: Path) -> No
         "import runpy, sys; sys.version_info = (3, 15, 0); del sys.argv[0]; "
         "runpy.run_path(sys.argv[0], run_name='__main__')"
     )
-    for name, options in (("python3", f'-c "{as_315}"'), ("python3.12", "")):
+    for name, options in (("python3", f'-c "{as_315}"'), ("python", "")):
         (tmp_path / name).write_text(f'#!/bin/sh\nexec "{sys.executable}" {options} "$@"\n')
         (tmp_path / name).chmod(0o755)
     (tmp_path / "sed").symlink_to(shutil.which("sed") or "")
     variables = {"PATH": str(tmp_path), "root": str(ROOT), "RESPKV_PYTHON": str(tmp_path / "python3")}
     script = '. "$root/tools/environment.sh"; find_python; echo "$found"'
     done = subprocess.run(["/bin/sh", "-euc", script], env=variables, capture_output=True, text=True, check=True)
-    assert done.stdout == "python3.12\n"
-    assert done.stderr == f"respkv: RESPKV_PYTHON={tmp_path}/python3 is not CPython >=3.11,<3.15 with the GIL.\n"
+    assert done.stdout == "python\n"
+    assert done.stderr == f"respkv: RESPKV_PYTHON={tmp_path}/python3 is not CPython >=3.14,<3.15 with the GIL.\n"

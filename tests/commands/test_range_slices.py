@@ -89,7 +89,7 @@ def test_each_slice_takes_a_turn_and_few_bytes(monkeypatch: pytest.MonkeyPatch) 
     client, sizes = world.connect(), [COUNT]
     client.post(REMOVAL)
     assert world.run_until(lambda: sizes.append(size_at(world, 0)) or bool(client.output))
-    assert max(map(int.__sub__, sizes, sizes[1:])) <= 10
+    assert max(map(int.__sub__, sizes, sizes[1:], strict=False)) <= 10
     assert sizes[-1] == COUNT - REMOVED
 
 

@@ -501,7 +501,7 @@ class Lab(Bench):
         if kind in {frames.WRITE_ACK, frames.WRITE_ACK_NEWER}:
             numbers = msgspec.msgpack.decode(body, type=list[int])
             if kind == frames.WRITE_ACK_NEWER:
-                return f"{head} {' '.join(map(show_newer, numbers[::2], numbers[1::2]))}"
+                return f"{head} {' '.join(map(show_newer, numbers[::2], numbers[1::2], strict=True))}"
             return f"{head} {' '.join(map(str, numbers))}"
         parts = msgspec.msgpack.decode(body, type=list[bytes])
         if kind in {frames.COMPARE, frames.FALLBACK_COMPARE}:

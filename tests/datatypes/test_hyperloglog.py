@@ -46,7 +46,7 @@ def test_unpacking_is_the_inverse_of_packing(seed: int, share: float, greatest: 
 
 def test_uniting_keeps_the_greater_registers() -> None:
     one, other = (some_registers(seed, share=0.7, greatest=51) for seed in (1, 2))
-    assert united(one, other) == bytes(map(max, one, other))
+    assert united(one, other) == bytes(map(max, one, other, strict=True))
 
 
 def with_elements_by_unpacking(value: bytes, elements: list[bytes]) -> bytes | None:

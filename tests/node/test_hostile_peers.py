@@ -85,7 +85,7 @@ def changed(body: bytes, rng: random.Random) -> bytes:
     """Replace, drop or repeat one part of a message, which may contain other messages."""
     try:
         message = msgspec.msgpack.decode(body)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return body + b"\xc0"
     places = leaves(message)
     if not places:

@@ -6,7 +6,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Sequence
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 import hiredis
 
@@ -97,10 +97,7 @@ class Writer(Client):
             self.refused.add((key, number))
 
 
-T = TypeVar("T", bound=Client)
-
-
-class Clients(Generic[T]):
+class Clients[T: Client]:
     """Clients that run inside a `with` block."""
 
     def __init__(self, clients: Sequence[T]) -> None:

@@ -116,7 +116,7 @@ def test_clients_that_read_nothing_use_little_memory(cluster: Cluster) -> None:
     most = [0] * len(before)
 
     def are_held() -> bool:
-        most[:] = map(max, most, (node.rss_bytes() for node in cluster.nodes))
+        most[:] = map(max, most, (node.rss_bytes() for node in cluster.nodes), strict=False)
         return sum(b" omem=0 " not in line for line in cluster[0].ask("CLIENT", "LIST").splitlines()) >= len(wires)
 
     with contextlib.ExitStack() as stack:

@@ -96,7 +96,6 @@ def test_a_git_url_serves_with_the_console(clone: Path, tmp_path: Path) -> None:
     git = ("git", "-c", "user.name=test", "-c", "user.email=test@example.org", "-c", "commit.gpgsign=false")
     for words in (["init"], ["add", "."], ["commit", "--no-verify", "-m", "Everything"]):
         run(*git, *words, cwd=clone)
-    # The pip of Python 3.11 refuses a URL without a host.
     respkv = install(f"respkv[console] @ git+file://localhost{clone}", tmp_path)
     shutil.rmtree(clone)
     assert " console -p " in serve(respkv, tmp_path)

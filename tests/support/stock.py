@@ -72,7 +72,7 @@ class StockConnection:
         try:
             self.socket.sendall(b"".join(packed(each) for each in commands))
             return self.replies(len(commands))
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             self.is_closed = True
             return b""
 
@@ -90,7 +90,7 @@ class StockConnection:
                 if not piece:
                     self.is_closed = True
                     break
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             self.is_closed = True
         return received
 

@@ -170,7 +170,7 @@ class NodeProcess:
             return
         command = [*self.entry, *self.arguments, *directives]
         with self.log_path.open("ab") as log, warnings.catch_warnings():
-            # Since Python 3.12, `preexec_fn` causes a warning if there are other threads. This one takes no lock.
+            # `preexec_fn` causes a warning if there are other threads. This one takes no lock.
             warnings.simplefilter("ignore", DeprecationWarning)
             self.process = subprocess.Popen(
                 command,

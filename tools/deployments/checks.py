@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from tools.programs import SERVERS_FOLDER
 
@@ -26,8 +26,6 @@ CONF = ROOT / "conf"
 PATIENCE_S = 120
 SHOWN_CHARACTERS_MAX = 3000
 HOLDS = True
-
-T = TypeVar("T")
 
 
 class SkippedError(Exception):
@@ -50,7 +48,7 @@ class Workspace:
     """Whether the image is built with `respkv compile`."""
     _results: dict[object, Any] = field(default_factory=dict)
 
-    def once(self, make: Callable[[Workspace], T]) -> T:
+    def once[T](self, make: Callable[[Workspace], T]) -> T:
         """Return what `make` returns, or raise what it raises. Only the first call runs it."""
         if make not in self._results:
             try:

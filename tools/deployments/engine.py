@@ -16,7 +16,6 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 from tools.deployments.checks import (
     PATIENCE_S,
@@ -53,8 +52,6 @@ exec dockerd --config-file "$0/daemon.json" --data-root "$0/data" --host "unix:/
 """
 """The first mount keeps its sockets apart, and the second keeps it from changing settings of the kernel."""
 
-T = TypeVar("T")
-
 
 class Engine:
     """A running Docker."""
@@ -76,7 +73,7 @@ class Engine:
     def inspect(self, name: str, field: str) -> str:
         return self.shell(f"docker inspect --format '{{{{{field}}}}}' {name}")
 
-    def begin(self, function: Callable[[], T]) -> Future[T]:
+    def begin[T](self, function: Callable[[], T]) -> Future[T]:
         """Call a function in a thread whose sockets are on the engine's host."""
 
         def enter_and_call() -> T:
@@ -89,7 +86,7 @@ class Engine:
         pool.shutdown(wait=False)
         return future
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         return self.begin(function).result()
 
     def remove_all(self) -> None:

@@ -167,7 +167,7 @@ class AnyNode:
                 break
         try:
             return self._clients[0].execute_command(*words)  # type: ignore[no-untyped-call]
-        except (redis.ConnectionError, redis.TimeoutError):
+        except redis.ConnectionError, redis.TimeoutError:
             self._failed[self._clients[0]] = time.monotonic()
             raise
 

@@ -179,7 +179,7 @@ def receive_frames(data: bytes) -> None:
     world = stopped_world()
     try:
         conversation = _decode_conversation(data)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         conversation = Conversation(0, [(_START_S, False, [turns.PEER_FRAME, world.processes[1].me, data])])
     world.network.machines.clear()
     process = world.processes[conversation.index]

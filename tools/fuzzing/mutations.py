@@ -54,7 +54,7 @@ def damaged_message(body: bytes, rng: random.Random) -> bytes:
     """Make one mistake in a message, or in a message inside it. Most results still have the right types."""
     try:
         message = [msgspec.msgpack.decode(body)]
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return damaged_bytes(body, rng)
     if not rng.randrange(10):
         return damaged_bytes(body, rng)
@@ -84,7 +84,7 @@ def _damaged_field(field: bytes, rng: random.Random) -> bytes:
         for start in [at for at, byte in enumerate(field[:400]) if byte >> 4 == 9]:
             try:
                 msgspec.msgpack.decode(field[start:])
-            except (msgspec.DecodeError, ValueError, RecursionError):
+            except msgspec.DecodeError, ValueError, RecursionError:
                 continue
             return field[:start] + damaged_message(field[start:], rng)
     return damaged_message(field, rng)

@@ -136,7 +136,7 @@ def replay_records(data: bytes) -> None:
     """Start a node from a list of (kind, body), use its keys, write them to the tables, and start it again."""
     try:
         log = _decode_log(data)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         log = [(int.from_bytes(data[:1]), data[1:])]
     world = World(_ALONE)
     run(world, 10.0)

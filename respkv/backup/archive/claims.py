@@ -55,7 +55,7 @@ class Claims:
         try:
             if (content := read_checked(self._path)) is not None:
                 self._saved = msgspec.json.decode(content, type=_Saved)
-        except (DamageError, msgspec.DecodeError):
+        except DamageError, msgspec.DecodeError:
             self.is_copy = True
 
     def of(self, chain: str) -> Claim:

@@ -15,7 +15,7 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Iterator
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 import zstandard
@@ -46,7 +46,6 @@ _HEADER: Final = struct.Struct(">8sHH")
 _CHECKSUM_BYTES: Final = 8
 _LEVEL: Final = 1
 _PIECE_NAME: Final = re.compile(r"(\d{20})-(\d{20})-(\d{20})-(\d{15})-([0-9a-f]{16})")
-T = TypeVar("T")
 
 
 class LaterFormatError(DamageError):
@@ -178,7 +177,7 @@ def pack(value: LogPiece | ChainIndex) -> bytes:
     return msgspec.msgpack.encode(value)
 
 
-def unpack(name: str, content: bytes, kind: type[T]) -> T:
+def unpack[T](name: str, content: bytes, kind: type[T]) -> T:
     """Decode the content of an object. Raises DamageError, which names the object."""
     try:
         return msgspec.msgpack.decode(content, type=kind)

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from respkv.backup.archive import layout
 from respkv.backup.archive.chains import THREADS, Chain, Span, get_piece
@@ -20,10 +20,9 @@ from respkv.moments.notes import Clocks, clocks_in, is_note
 from respkv.storage.log_format import LOG_HINTS, LOG_WRITES, SEGMENT_HEADER_BYTES
 
 _FILE_NAME: Final = re.compile(r"CURRENT|MANIFEST-\d+|\d+\.sst")
-T = TypeVar("T")
 
 
-def read_ahead(read: Callable[[str], T], names: Iterable[str]) -> Iterator[T]:
+def read_ahead[T](read: Callable[[str], T], names: Iterable[str]) -> Iterator[T]:
     """Yield objects in order, but read several at once. Most pieces are small, so round trips take most of the time."""
     with ThreadPoolExecutor(THREADS) as threads:
         begun: deque[Future[T]] = deque()

@@ -29,7 +29,7 @@ def row_of(name: str) -> bytes | None:
     try:
         start, end, stamp, wall_ms, digest = name.split("-")
         row = _ROW.pack(int(start), int(end), int(stamp), int(wall_ms), bytes.fromhex(digest))
-    except (ValueError, struct.error):
+    except ValueError, struct.error:
         return None
     return row if len(name) == _NAME_LEN else None
 

@@ -112,7 +112,7 @@ def last_progress(directory: Path) -> Progress | None:
     """Return the progress that an earlier process has saved, for whichever archive it uploaded to."""
     try:
         return msgspec.msgpack.decode(read_checked(_progress_path(directory)) or b"", type=Progress)
-    except (DamageError, msgspec.DecodeError):
+    except DamageError, msgspec.DecodeError:
         return None
 
 

@@ -20,7 +20,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 from itertools import groupby
-from typing import TypeVar
 
 from respkv.cluster.members import MemberState, MemberView
 from respkv.commands.cluster.members import client_host, map_ports, near_members, state_name
@@ -40,7 +39,6 @@ FLAGS = {
     MemberState.DOWN: "master,fail",
     MemberState.UNKNOWN: "master,fail?",
 }
-Nodes = TypeVar("Nodes")
 
 container("CLUSTER", group="cluster", since="3.0.0")
 
@@ -219,7 +217,7 @@ def _slots_of_masters(request: Request) -> defaultdict[NodeId, list[tuple[int, i
     return slots
 
 
-def _join(partitions: Sequence[Nodes]) -> list[tuple[int, int, Nodes]]:
+def _join[Nodes](partitions: Sequence[Nodes]) -> list[tuple[int, int, Nodes]]:
     """Join neighbouring partitions with the same nodes. Returns (first slot, last slot, nodes)."""
     width = SLOT_COUNT // len(partitions)
     joined, first = [], 0

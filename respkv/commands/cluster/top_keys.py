@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -37,8 +37,6 @@ from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import bulk
 from respkv.transport.rpc_methods import Answers, RpcMethod, packed
 from respkv.transport.steps import Steps
-
-T = TypeVar("T")
 
 
 class Scope(msgspec.Struct, array_like=True):
@@ -196,7 +194,7 @@ def _check_partitions(context: Context, keys: list[Counter] | list[Measured]) ->
         raise PeerProtocolError("names a partition that does not exist")
 
 
-def _gaps(context: Context, replies: Answers[T]) -> list[Gap]:
+def _gaps[T](context: Context, replies: Answers[T]) -> list[Gap]:
     """Return which members have given no answer, and why."""
     nodes = dict.fromkeys([*members_by_id(context), *replies.nodes])
     return [Gap(node, why_unanswered(node, replies)) for node in nodes if node not in replies.good]

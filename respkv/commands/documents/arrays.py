@@ -165,5 +165,5 @@ def _have_same_types(left: Json, right: Json) -> bool:
     if isinstance(left, dict):
         return all(_have_same_types(member, right[name]) for name, member in left.items())
     if isinstance(left, list):
-        return all(map(_have_same_types, left, right))
+        return all(map(_have_same_types, left, right, strict=False))
     return type(left) is type(right)

@@ -57,7 +57,7 @@ def _power(base: Json, exponent: Json) -> Json:
         return base ** min(exponent, 64 + exponent % 2)
     try:
         return math.pow(base, exponent)
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return math.nan
 
 

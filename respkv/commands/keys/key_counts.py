@@ -170,7 +170,7 @@ def _compare(readers: Readers, group: list[int], counts: list[list[int]], roots:
             differs = [root is None for root in roots[0]]
     for first, other in pairs:
         if first != other:
-            differs = list(map(or_, differs, map(ne, first, other)))
+            differs = list(map(or_, differs, map(ne, first, other, strict=False), strict=False))
     found: Counts = {}
     alike, sizes = tuple(group), counts[0]
     if any(differs):

@@ -33,7 +33,7 @@ class Page:
         *,
         partition: int,
         first_hash: int,
-        pass_barrier: Callable[[Iterable[int]], Generator[Step, Any, None]],
+        pass_barrier: Callable[[Iterable[int]], Generator[Step, Any]],
     ) -> None:
         """Begin at a position, or else at the next of the sorted `partitions`."""
         self._pass_barrier = pass_barrier
@@ -51,7 +51,7 @@ class Page:
         """Return the partition and the hash at which the next page begins, or None at the end."""
         return (self._partitions[self._index], self._first_hash) if self._index < len(self._partitions) else None
 
-    def read(self, count: int) -> Generator[Step, Any, None]:
+    def read(self, count: int) -> Generator[Step, Any]:
         """Find about `count` names."""
         wanted, window_min = min(count, SCAN_KEYS_MAX), 1
         rows_max = max(wanted, FILTERED_ROWS_MAX if self._walk.has_filter() else DEAD_ROWS_MAX)

@@ -452,7 +452,7 @@ class Walk:
                 pending[piece.partition] = piece.next_hash
         return pieces
 
-    def _resolve(self, results: list[tuple[KeysAnswer, list[bytes]]]) -> Generator[Step, Any, None]:
+    def _resolve(self, results: list[tuple[KeysAnswer, list[bytes]]]) -> Generator[Step, Any]:
         """Add the disputed keys to their pieces if their leaders find them. Raises the error of a leader."""
         disputed = [(piece, key) for piece, keys in results for key in keys]
         if not disputed:

@@ -263,7 +263,7 @@ def _empty_linearizable(request: Request, databases: Sequence[int]) -> Generator
     return databases
 
 
-def _delete_all(request: Request, prefix: bytes) -> Generator[Step, Any, None]:
+def _delete_all(request: Request, prefix: bytes) -> Generator[Step, Any]:
     """Delete the keys of a linearizable database through its leader. A flush stamp is no decided write."""
     layout = request.context.store.layout
     partitions = layout.partitions_behind(prefix) if is_single_leader(prefix) else distributed_in_scope(request)
@@ -280,7 +280,7 @@ def _delete_all(request: Request, prefix: bytes) -> Generator[Step, Any, None]:
     yield from pass_barrier(request, partitions)
 
 
-def _delete_piece(deletions: list[list[bytes]]) -> Generator[Step, Any, None]:
+def _delete_piece(deletions: list[list[bytes]]) -> Generator[Step, Any]:
     """A deletion that times out takes effect wholly or not at all, but the flush does not."""
     try:
         yield from lead_or_raise(deletions)
@@ -290,7 +290,7 @@ def _delete_piece(deletions: list[list[bytes]]) -> Generator[Step, Any, None]:
         raise
 
 
-def pass_barrier(request: Request, partitions: Iterable[int]) -> Generator[Step, Any, None]:
+def pass_barrier(request: Request, partitions: Iterable[int]) -> Generator[Step, Any]:
     """Bring the last writes of linearizable partitions into the stores of their replicas, which list the keys."""
     ring = request.context.cluster.ring
     if not ring.linearizable:

@@ -110,7 +110,7 @@ def _find(request: Request, cursor_id: int) -> Generator[Step, Any, tuple[Cursor
     return replace(cursor, version=max([copy.version for copy in copies.values()])), list(copies)
 
 
-def _choose_page(request: Request, cursor: Cursor, tag: int, holders: list[NodeId]) -> Generator[Step, Any, None]:
+def _choose_page(request: Request, cursor: Cursor, tag: int, holders: list[NodeId]) -> Generator[Step, Any]:
     """Set a cursor to the page that the client means. Raises RefusalError if that is unclear."""
     if tag == cursor.tag:
         cursor.reuses_id, cursor.follows_ids, cursor.repeats = False, cursor.asked_progress is not None, 0

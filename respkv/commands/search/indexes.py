@@ -101,7 +101,7 @@ def _drop(request: Request, *, deletes_keys: bool) -> Steps:
     return (yield from request.context.indexing.catalog.drop([(database_of(request.prefix), definition.name)]))
 
 
-def _delete_documents(request: Request, definition: Definition) -> Generator[Step, Any, None]:
+def _delete_documents(request: Request, definition: Definition) -> Generator[Step, Any]:
     """Delete the documents of an index in rounds.
 
     The number of rounds is fixed at the start: those that the initial documents need, plus one. So the command ends

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from respkv import formats
 from respkv.commands.search.queries import check_permissions, named_index
@@ -19,11 +19,12 @@ from respkv.search.cluster.catalog import Place
 from respkv.search.definitions import NAME_BYTES_MAX, parse_definition
 from respkv.transport.steps import Step, Steps
 
-Checked = TypeVar("Checked")
 _schema_command = partial(command, group="search", waits=True, covers_cluster=True)
 
 
-def _in_newer_format(request: Request, subject: str, check: Callable[[], Checked]) -> Generator[Step, Any, Checked]:
+def _in_newer_format[Checked](
+    request: Request, subject: str, check: Callable[[], Checked]
+) -> Generator[Step, Any, Checked]:
     """Switch the format unless `check` refuses the command. It runs again afterwards, because the switch takes time."""
     upgrades = request.context.upgrades
     if not upgrades.has(formats.NEWER_INDEXES):

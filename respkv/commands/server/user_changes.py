@@ -44,7 +44,7 @@ _OVERTAKEN: Final = ClientError(
 ).reply()
 
 
-def read_users(request: Request, *, is_emergency: bool = False) -> Generator[Step, Any, None]:
+def read_users(request: Request, *, is_emergency: bool = False) -> Generator[Step, Any]:
     """Learn a majority's users (rules 1 and 4), and check that they still allow the client this command."""
     context, client = request.context, request.connection
     yield from context.cluster.wait_for_cluster()

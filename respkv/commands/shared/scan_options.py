@@ -9,7 +9,8 @@ from respkv.commands.shared.elements import elements_of
 from respkv.commands.shared.gathering import reach
 from respkv.commands.shared.options import Options, Parsers, parse_options
 from respkv.datatypes.elements.names import CURSOR_BITS, position_of, scan
-from respkv.datatypes.kinds.base import E, Kind
+from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.kinds.base import Kind
 from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.types.unexpired import UnexpiredCells
 from respkv.errors import SyntaxProblemError
@@ -57,7 +58,7 @@ def parse_pattern(word: bytes) -> bytes | None:
     return None if word == b"*" else word
 
 
-def scan_names(db: Keyspace, words: list[bytes], kind: Kind[E, Any]) -> tuple[E, int, list[bytes], bool]:
+def scan_names[E: Part](db: Keyspace, words: list[bytes], kind: Kind[E, Any]) -> tuple[E, int, list[bytes], bool]:
     """Return the collection of HSCAN, SSCAN or ZSCAN, the next cursor, and the names that were found.
 
     The last result says whether the client wants only the names.

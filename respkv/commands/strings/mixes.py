@@ -42,7 +42,7 @@ def _run(db: Keyspace, line: list[bytes]) -> bytes:
         return b""
     try:
         return db.call(command.run, line, [line[1]])
-    except (NotReadyError, RefusalError):
+    except NotReadyError, RefusalError:
         return b""
     except ClientError as error:
         return error.reply()

@@ -66,9 +66,9 @@ def _is_rounded(original: Any, copy: Any) -> bool:
     if isinstance(original, float):
         return bool(abs(original - copy) <= ROUNDING_ULPS * math.ulp(original))
     if isinstance(original, dict):
-        return list(original) == list(copy) and all(map(_is_rounded, original.values(), copy.values()))
+        return list(original) == list(copy) and all(map(_is_rounded, original.values(), copy.values(), strict=True))
     if isinstance(original, list):
-        return len(original) == len(copy) and all(map(_is_rounded, original, copy))
+        return len(original) == len(copy) and all(map(_is_rounded, original, copy, strict=True))
     return bool(original == copy)
 
 

@@ -208,7 +208,7 @@ def sum_of(numbers: list[bytes]) -> bytes:
         total = Decimal(0)
         for number in numbers:
             total = _EXACT.add(total, Decimal(number.decode("ascii")))
-    except (ArithmeticError, ValueError):
+    except ArithmeticError, ValueError:
         return numbers[0]
     text = f"{total:f}"
     return (text.rstrip("0").rstrip(".") if "." in text else text).encode()

@@ -75,7 +75,7 @@ def runs_of(record: bytes) -> Runs | None:
         return None
     try:
         return _cut(record, kind=head[2], at=at + 3 + start, left_count=count)
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         return None
 
 

@@ -227,6 +227,6 @@ def _is_json(text: bytes) -> bool:
     """Check the JSON syntax without building the value."""
     try:
         _check_json(text)
-    except (msgspec.MsgspecError, RecursionError):
+    except msgspec.MsgspecError, RecursionError:
         return False
     return True

@@ -6,16 +6,16 @@ a `Search`, because `..`, unions and filters can multiply it.
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from respkv.datatypes.json.regex_automaton import Automaton
 from respkv.datatypes.json.texts import Json
 from respkv.errors import RefusalError
 from respkv.pulse import PULSE
 
-Location: TypeAlias = tuple[str | int, ...]
+type Location = tuple[str | int, ...]
 """The names and indexes from the root to a value. Indexes are not negative."""
-Match: TypeAlias = tuple[Location, Json]
+type Match = tuple[Location, Json]
 
 STEPS_MAX: Final = 1_000_000
 """The limit on the work of one search. A step is about one value that is visited or compared."""

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
 from respkv.errors import ClientError, RefusalError
 from respkv.pulse import PULSE
 
-Json: TypeAlias = Any
+type Json = Any
 """A plain value: a dict with keys of str, a list, str, int, float, bool or None."""
 
 TEXT_BYTES_MAX: Final = 8 << 20

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from respkv.datatypes.rdb.encoding import FileReader, Reader, length
 from respkv.datatypes.rdb.layouts import MODULE_VALUE
@@ -31,8 +31,6 @@ _TOO_LARGE: Final = (
     f"the Bloom filter is too large: it may have {MERGED_FACTOR * LAYERS_MAX} layers of {BYTES_MAX >> 20} MB each, "
     f"and {MERGED_FACTOR * BYTES_MAX >> 20} MB in all"
 )
-
-B = TypeVar("B")
 
 
 class SavedLayer(NamedTuple):
@@ -114,7 +112,7 @@ def read_chunks(reader: FileReader) -> list[tuple[Layer, int, Iterator[bytes]]]:
     return _read_layers(reader, reader.chunks)
 
 
-def _read_layers(reader: Reader, read_bits: Callable[[], tuple[int, B]]) -> list[tuple[Layer, int, B]]:
+def _read_layers[B](reader: Reader, read_bits: Callable[[], tuple[int, B]]) -> list[tuple[Layer, int, B]]:
     if reader.length() != _MODULE_ID:
         raise MalformedDumpError
     _, layers_count, options, growth = (_at(reader, _UNSIGNED).length() for _ in range(4))

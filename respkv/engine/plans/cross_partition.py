@@ -186,7 +186,7 @@ def _fetching(command: Command, key: bytes, form: list[bytes]) -> list[bytes]:
 
 def _fetch(
     request: Request, command: Command, fetched: Fetched, forms: dict[bytes, list[bytes]]
-) -> Generator[Step, Any, None]:
+) -> Generator[Step, Any]:
     """Fetch some keys, each with its further words for FETCH, in place of what was fetched of them before."""
     for key in forms:
         fetched.forget(key)
@@ -195,7 +195,7 @@ def _fetch(
 
 def _run_fetches(
     request: Request, command: Command, fetched: Fetched, commands: dict[bytes, list[bytes]]
-) -> Generator[Step, Any, None]:
+) -> Generator[Step, Any]:
     """Run the internal command for each key of `command`, and add its reply to `fetched`."""
     records = fetched.records
     budget = None

@@ -246,7 +246,7 @@ class _BlockingPop:
             if removal is _Removal.NEW_OFFER:
                 offer = answer
 
-    def _remove_again(self, words: list[bytes]) -> Generator[Step, Any, None]:
+    def _remove_again(self, words: list[bytes]) -> Generator[Step, Any]:
         """Repeat a removal whose outcome is unknown. If no leader confirms it, the elements are delivered twice."""
         context = self._request.context
         until = context.turn.now + WAIT_TIMEOUTS * context.coordinator.request_timeout_s

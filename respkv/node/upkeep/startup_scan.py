@@ -109,7 +109,7 @@ class StartupScan:
     def _has_corrections(self) -> bool:
         return self._local.store.unread_totals.corrected_count > self._corrected_count
 
-    def _lift_bound(self) -> Generator[Step, Any, None]:
+    def _lift_bound(self) -> Generator[Step, Any]:
         """Without `maxmemory`, stop keeping entries for keys that do not exist."""
         local, store = self._local, self._local.store
         # Scans and loads that are under way still rely on the entries of deleted keys.

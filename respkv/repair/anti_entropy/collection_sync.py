@@ -65,7 +65,7 @@ from respkv.repair.anti_entropy.spilled_runs import SpilledRuns
 from respkv.resp.writer import OK
 from respkv.storage.log_format import LOG_HINTS
 from respkv.transport.bounds import transfer_s
-from respkv.transport.rpc_methods import RAW, UNKNOWN_RPC, Answer, Argument, RpcHandler, RpcMethod, packed
+from respkv.transport.rpc_methods import RAW, UNKNOWN_RPC, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Pause, Rest, Result, Rpc, RpcRequest, Step, Steps, Until
 from respkv.versions.records import ABSENT, VERSION_BYTES, is_identity
 
@@ -262,7 +262,7 @@ class _Pending:
     def _is_full(self) -> bool:
         return self._lack.writes_bytes + self._lack.removals_bytes > HELD_BYTES_MAX
 
-    def make_room(self) -> Generator[Step, Any, None]:
+    def make_room(self) -> Generator[Step, Any]:
         lack = self._lack
         if not self._is_full():
             return
@@ -309,7 +309,7 @@ class _Incoming(_Pending):
         self._is_long = False
         stack.callback(self.end)
 
-    def make_room(self) -> Generator[Step, Any, None]:
+    def make_room(self) -> Generator[Step, Any]:
         if self._is_full() and not self._is_long:
             if self._key in self._local.long_takes:
                 raise _TakenElsewhereError
@@ -451,7 +451,9 @@ class _Peer:
     node: NodeId
     until: float
 
-    def ask(self, method: RpcMethod[Argument, Answer], argument: Argument) -> Generator[Rpc, Any, Answer]:
+    def ask[Argument, Answer](
+        self, method: RpcMethod[Argument, Answer], argument: Argument
+    ) -> Generator[Rpc, Any, Answer]:
         turn = self.local.turn
         # A single element may be as long as a record.
         timeout_s = min(ANSWER_S + transfer_s(turn.record_bytes_max), self.until - turn.now)
@@ -552,7 +554,7 @@ class CollectionSyncs:
         """
         try:
             return (yield from sync_collection(self._local, peer, key, gives=gives, until=until)) or not gives
-        except (RpcFailedError, PeerProtocolError):
+        except RpcFailedError, PeerProtocolError:
             return False
 
     def take(self, peer: NodeId, key: bytes, *, until: float) -> Generator[Any, Any, bool]:

@@ -50,7 +50,7 @@ from respkv.repair.anti_entropy.differences import (
     record_hash,
     still_differs,
 )
-from respkv.transport.rpc_methods import Answer, Argument, RpcHandler, RpcMethod
+from respkv.transport.rpc_methods import RpcHandler, RpcMethod
 from respkv.transport.steps import Rest, Rpc, RpcRequest, Step, Steps, Until
 from respkv.versions.records import is_plain
 
@@ -171,7 +171,7 @@ class Exchange:
             self.failure = ""
         return b""
 
-    def _run(self) -> Generator[Any, Any, None]:
+    def _run(self) -> Generator[Any, Any]:
         local = self._local
         yield from local.follow_changes()
         if local.cluster.ring.stage and not local.cluster.is_ring_saved():
@@ -193,7 +193,9 @@ class Exchange:
             yield from self._repair_young()
         yield from self._ask(DONE, self.only is None and self.gives)
 
-    def _ask(self, method: RpcMethod[Argument, Answer], argument: Argument) -> Generator[Rpc, Any, Answer]:
+    def _ask[Argument, Answer](
+        self, method: RpcMethod[Argument, Answer], argument: Argument
+    ) -> Generator[Rpc, Any, Answer]:
         """Ask the other node, and count the bytes. Raises RpcFailedError."""
         if self.peer not in self._local.live.links:
             raise ExchangeFailedError("the link broke")
@@ -211,7 +213,7 @@ class Exchange:
         self.figures.exchange_bytes += len(step.argument) + self._answer_bytes
         return answer[0]
 
-    def _rest(self, size: int, *, is_prompt: bool = True) -> Generator[Step, Any, None]:
+    def _rest(self, size: int, *, is_prompt: bool = True) -> Generator[Step, Any]:
         if self._is_move:
             return self._local.background.rest_in_move(size, since=self._asked_at)
         return self._local.background.rest(size, since=self._asked_at, is_prompt=is_prompt)
@@ -231,7 +233,7 @@ class Exchange:
                 self.has_begun = True
                 return mine, theirs
 
-    def _compare(self, partitions: Sequence[int]) -> Generator[Any, Any, None]:
+    def _compare(self, partitions: Sequence[int]) -> Generator[Any, Any]:
         """Compare the leaves of some partitions, then the keys of the leaves that differ."""
         answer = yield from self._ask(LEAVES, list(partitions))
         if len(answer) != len(partitions):
@@ -281,14 +283,14 @@ class Exchange:
             yield from self._repair_young()
         return leaves[len(listings) :]
 
-    def _repair_young(self) -> Generator[Any, Any, None]:
+    def _repair_young(self) -> Generator[Any, Any]:
         """Wait until the writes in flight have arrived, and then repair the recently written keys that still differ."""
         if self._young:
             yield Rest(self._local.turn.now + YOUNG_MS / 1000)
             self._found, self._young = self._young, []
             yield from self._repair()
 
-    def _repair(self) -> Generator[Any, Any, None]:
+    def _repair(self) -> Generator[Any, Any]:
         """Exchange the records of the keys that were found to differ."""
         while self._found:
             found = self._found[:OFFERS_PER_RPC]

@@ -69,10 +69,10 @@ class FarExchange(Exchange):
         self.has_left_out = False
         """Whether a record was too long to be sent."""
 
-    def _rest(self, size: int, *, is_prompt: bool = True) -> Generator[Rest, None, None]:
+    def _rest(self, size: int, *, is_prompt: bool = True) -> Generator[Rest]:
         return self._local.background.rest(size, since=self._asked_at, is_prompt=False, sharers=self._sharers())
 
-    def _run(self) -> Generator[Any, Any, None]:
+    def _run(self) -> Generator[Any, Any]:
         left = list(self.partitions)
         self.figures.partitions_compared = len(left)
         while left:
@@ -103,7 +103,7 @@ class FarExchange(Exchange):
         yield from self._rest(self._answer_bytes)
         return len(answer), leaves
 
-    def _repair(self) -> Generator[Any, Any, None]:
+    def _repair(self) -> Generator[Any, Any]:
         """Give the records of the keys that were found to differ."""
         local = self._local
         found, self._found = [each for each in self._found if each.mine], []
@@ -139,7 +139,7 @@ class FarExchange(Exchange):
                 self.has_left_out = True
         return pairs
 
-    def _give(self, pairs: list[bytes]) -> Generator[Any, Any, None]:
+    def _give(self, pairs: list[bytes]) -> Generator[Any, Any]:
         start = size = 0
         for end in range(2, len(pairs) + 2, 2):
             size += len(pairs[end - 2]) + len(pairs[end - 1])

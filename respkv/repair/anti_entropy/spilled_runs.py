@@ -46,7 +46,7 @@ class SpilledRuns:
     def __len__(self) -> int:
         return len(self._runs)
 
-    def add(self, entries: Iterable[Entry]) -> Generator[Step, Any, None]:
+    def add(self, entries: Iterable[Entry]) -> Generator[Step, Any]:
         """Write sorted entries as one run. Waits while the disk is stalled. Raises RpcFailedError if it is full."""
         run: Run = []
         self._runs.append(run)
@@ -64,7 +64,7 @@ class SpilledRuns:
                     rows = []
         yield from self._write(run, [*rows, _encode(some)])
 
-    def _write(self, run: Run, rows: list[bytes]) -> Generator[Step, Any, None]:
+    def _write(self, run: Run, rows: list[bytes]) -> Generator[Step, Any]:
         local = self._local
         number, batch = self._dropped_rows.scratch_rows(rows)
         while local.replica.writes_disabled or not local.direct_rows.write_scratch(batch):
@@ -74,7 +74,7 @@ class SpilledRuns:
         run.append((number, len(rows)))
         yield Rest(local.turn.now)
 
-    def reduce(self) -> Generator[Step, Any, None]:
+    def reduce(self) -> Generator[Step, Any]:
         """Merge runs until the rest can be merged at once."""
         while len(self._runs) > RUNS_MERGED_MAX:
             count = min(RUNS_MERGED_MAX, len(self._runs) - RUNS_MERGED_MAX + 1)

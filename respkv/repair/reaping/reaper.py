@@ -295,7 +295,7 @@ class Reaper:
         yield from self._begin_batches(1)
         return b""
 
-    def _search(self, partition: int, before_ms: int) -> Generator[Step, Any, None]:
+    def _search(self, partition: int, before_ms: int) -> Generator[Step, Any]:
         """Find the records of a partition that have been reapable since `before_ms` or earlier."""
         local, key_counts = self._local, self._local.store.key_counts
         # Both lists are made in one turn, so that a record which is loaded or unloaded meanwhile is in only one.
@@ -331,7 +331,7 @@ class Reaper:
             self._arrears.clear()
         return age_ms
 
-    def _spend(self, keys_count: int) -> Generator[Step, Any, None]:
+    def _spend(self, keys_count: int) -> Generator[Step, Any]:
         """Start the batches that are full, and yield to clients if this step has handled enough keys."""
         local, arrears = self._local, self._arrears
         yield from self._begin_batches(KEYS_PER_BATCH)
@@ -392,7 +392,7 @@ class Reaper:
             return decided
         return KEEP
 
-    def _scan(self, partition: int, seen: set[bytes]) -> Generator[Step, Any, None]:
+    def _scan(self, partition: int, seen: set[bytes]) -> Generator[Step, Any]:
         """Scan a partition on disk for records to reap, and list the keys that are not ready yet.
 
         `seen` are the keys that this pass has already handled.
@@ -424,7 +424,7 @@ class Reaper:
 
     # --- look, rest, reap: see `tombstones`
 
-    def _begin_batches(self, size_min: int) -> Generator[Step, Any, None]:
+    def _begin_batches(self, size_min: int) -> Generator[Step, Any]:
         """Start batches from `_found`, as long as it has at least `size_min` keys."""
         while len(self._found) >= size_min:
             if not self._has_room():
@@ -504,7 +504,7 @@ class Reaper:
             yield from self._reap_piece(batch, piece)
         return b""
 
-    def _reap_piece(self, batch: _Batch, candidates: list[Candidate]) -> Generator[Step, Any, None]:
+    def _reap_piece(self, batch: _Batch, candidates: list[Candidate]) -> Generator[Step, Any]:
         local = self._local
         # Skip the keys that this node has written since the look, even in this turn. Such a write may reach the others
         # after the request.

@@ -252,7 +252,7 @@ class Cleanup:
             if not all(0 <= index < len(rows) for index in lacking):
                 return None
             left_out = yield from give_records(self._local, holder, [rows[index] for index in lacking], self._backoff)
-        except (RpcFailedError, PeerProtocolError):
+        except RpcFailedError, PeerProtocolError:
             return None
         self._blocked.update(map(self._local.store.partition, left_out))
         return [row for row in rows if row[0] not in left_out]

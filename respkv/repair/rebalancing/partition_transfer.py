@@ -350,7 +350,7 @@ class PartitionTransfer:
         self._large[source] = key
         try:
             yield from sync_collection(self._local, source, key, gives=False, may_lack_data=True)
-        except (RpcFailedError, PeerProtocolError):
+        except RpcFailedError, PeerProtocolError:
             return b""
         finally:
             self._large.pop(source, None)
@@ -374,7 +374,7 @@ class PartitionTransfer:
         if not has_progress or not 0 <= piece.done <= len(wanted.partitions) or not 0 <= piece.next_hash <= HASH_MAX:
             raise PeerProtocolError("an impossible position to copy from")
 
-    def _store(self, pairs: list[bytes]) -> Generator[Step, Any, None]:
+    def _store(self, pairs: list[bytes]) -> Generator[Step, Any]:
         """Store records, and wait until they are in the log.
 
         Without this backpressure, the queue of a slow disk would grow without bound.

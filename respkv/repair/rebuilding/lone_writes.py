@@ -121,6 +121,6 @@ class LoneWrites:
             for node in nodes:
                 # A record that is too long for a frame stays in the directory that is set aside, and the log names it.
                 yield from give_records(self._local, node, rows, self._backoff)
-        except (RpcFailedError, PeerProtocolError):
+        except RpcFailedError, PeerProtocolError:
             return False
         return bool(nodes)

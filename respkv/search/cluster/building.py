@@ -48,7 +48,7 @@ class Build:
             yield from self._finish(index, index.noted_total)
         return b""
 
-    def _finish(self, index: LocalIndex, noted_total: int) -> Generator[Step, Any, None]:
+    def _finish(self, index: LocalIndex, noted_total: int) -> Generator[Step, Any]:
         if not index.has_read(noted_total):
             yield Until(partial(index.has_read, noted_total), math.inf)
         index.is_built, index.built_share = True, 1.0
@@ -57,7 +57,7 @@ class Build:
         self._indexes = [index for index in self._indexes if not index.is_closed]
         return self._indexes
 
-    def _walk(self, partition: int) -> Generator[Step, Any, None]:
+    def _walk(self, partition: int) -> Generator[Step, Any]:
         store, prefixes = self._local.store, self._prefixes
         if store.residency.has_all_values:
             held = store.records(partition)
@@ -70,7 +70,7 @@ class Build:
             rows, first_hash = yield from self._local.rows.fetch(partition, first_hash, ROWS_PER_TURN // 4)
             yield from self._note(partition, rows)
 
-    def _note(self, partition: int, rows: Rows) -> Generator[Step, Any, None]:
+    def _note(self, partition: int, rows: Rows) -> Generator[Step, Any]:
         """Queue the keys that each index covers.
 
         The records may be stale. That is safe: the index reads each key again, and the feed reports later changes.
@@ -87,7 +87,7 @@ class Build:
                     yield Pause(self._local.turn.now)
                 yield from self._wait_for(index)
 
-    def _wait_for(self, index: LocalIndex) -> Generator[Step, Any, None]:
+    def _wait_for(self, index: LocalIndex) -> Generator[Step, Any]:
         """Pause the scan while the index has a long backlog.
 
         The wait is for keys that are queued now. Clients may write faster than the index reads, so the backlog itself

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Generator, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -46,7 +46,6 @@ from respkv.transport.backoff import Backoff
 from respkv.transport.rpc_methods import UNKNOWN_RPC, RpcMethod
 from respkv.transport.steps import Pause, Step
 
-Answer = TypeVar("Answer")
 Assignments = dict[NodeId, bytes]
 """For each node, the partitions to ask it for, packed by `pack_partitions`."""
 PATIENCE_TIMEOUTS: Final = 4
@@ -95,7 +94,7 @@ class Coverage:
         """When a query last accepted stale answers: after waiting for hints (key False), or, in a
         linearizable database, after waiting for an anti-entropy comparison (key True)."""
 
-    def ask(
+    def ask[Answer](
         self,
         method: RpcMethod[Question, Answer],
         question: Question,

@@ -164,7 +164,7 @@ class CursorStore:
             return False
         return (yield from IS_CONNECTED.ask_node(reader.node, reader)) is True
 
-    def save(self, cursor: Cursor, rows: Rows | None, holders: list[NodeId]) -> Generator[Step, Any, None]:
+    def save(self, cursor: Cursor, rows: Rows | None, holders: list[NodeId]) -> Generator[Step, Any]:
         """Store a new state (rules 1 and 3). `holders` are the nodes that have a copy."""
         me, peers = self._local.me, self._peers()
         start = cursor.number % max(len(peers), 1)

@@ -244,7 +244,7 @@ class LocalIndex:
     def has_expired_elements(self, now_ms: int) -> bool:
         return bool(self._timers) and self._timers[0][0] <= now_ms
 
-    def note_expired_fields(self, now_ms: int) -> Generator[None, None, None]:
+    def note_expired_fields(self, now_ms: int) -> Generator[None]:
         """Note the hashes in which an indexed field has expired by `now_ms`, in slices."""
         count = 0
         while self.has_expired_elements(now_ms):

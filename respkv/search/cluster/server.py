@@ -167,7 +167,7 @@ class IndexServer:
             raise self._refusal(f"has another definition of the index '{as_text(question.name)}'")
         return index
 
-    def _wait_for_build(self, index: LocalIndex, *, is_status: bool, takes_stale: bool) -> Generator[Step, Any, None]:
+    def _wait_for_build(self, index: LocalIndex, *, is_status: bool, takes_stale: bool) -> Generator[Step, Any]:
         """Wait one turn, in which a small index gets built. Otherwise refuse, so that another replica is asked."""
         yield Pause(self._turn.now)
         if not (index.is_built or (is_status and takes_stale)):
@@ -175,7 +175,7 @@ class IndexServer:
             text = f"builds the index '{name}' ({percent} %). Try again later"
             raise self._refusal(text, BEHIND if is_status else LOADING)
 
-    def _wait_for_peers(self, *, takes_stale: bool) -> Generator[Step, Any, None]:
+    def _wait_for_peers(self, *, takes_stale: bool) -> Generator[Step, Any]:
         """Wait for writes in flight, and refuse if a peer holds hints for this node (rule 3).
 
         A peer that does not answer is ignored. During such a fault, results may lack documents.
@@ -193,7 +193,7 @@ class IndexServer:
         local.load_queue.behind_all(partial(merged.set, None))
         yield merged
 
-    def _wait_for_index(self, index: LocalIndex, *, give_up_at: float) -> Generator[Step, Any, None]:
+    def _wait_for_index(self, index: LocalIndex, *, give_up_at: float) -> Generator[Step, Any]:
         """Wait until the index has read all changes that the store has now (rule 2)."""
         if self._has_unsent_changes() or self._local.store.feed.has_notes():
             yield Pause(self._turn.now)

@@ -5,14 +5,13 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Generator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from respkv.errors import OverloadedError
 from respkv.search.effort import Sliced
 from respkv.transport.steps import Result, Step
 from respkv.transport.turn import Turn
 
-T = TypeVar("T")
 TURN_COST_MAX = 6
 """How many final slices of queries one turn may run; they are usually short. Any other slice uses up the turn."""
 BEGUN_MAX: Final = 8
@@ -29,7 +28,7 @@ class Slices:
         self._turn_number = 0
         self._cost = 0
 
-    def run(self, work: Sliced[T], *, give_up_at: float = math.inf) -> Generator[Step, Any, T]:
+    def run[T](self, work: Sliced[T], *, give_up_at: float = math.inf) -> Generator[Step, Any, T]:
         """Return the result of some work. Raises OverloadedError if it is not done in time."""
         place = WAITING_MAX
         while True:

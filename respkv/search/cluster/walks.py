@@ -120,7 +120,7 @@ class Walk:
         """Check hits whose documents are freed before the next ones are read, so each batch has its own budget."""
         return self._check(hits, Budget(self._target.budget.left_bytes, "the documents of this query are too large"))
 
-    def feed(self, intake: aggregation.Intake) -> Generator[Step, Any, None]:
+    def feed(self, intake: aggregation.Intake) -> Generator[Step, Any]:
         """Pass all matching documents to the first steps of an aggregation."""
         window = Window(is_by_key=True)
         while True:

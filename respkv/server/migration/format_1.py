@@ -20,7 +20,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection, Iterable
 from dataclasses import replace
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 from msgspec import Meta
@@ -47,8 +47,6 @@ SWITCHED_EPOCH = 3
 
 _CHANGED_DEFAULTS = {"anti-entropy-interval": "60"}
 _SHARED_NAMES = frozenset(directive.name for directive in SHARED)
-
-T = TypeVar("T")
 
 
 class OldRing(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -87,11 +85,11 @@ NO_CONFIG = OldConfig(0, bytes(ACTOR_BYTES), {}, 0, (), None, {})
 """Stands for a missing file: the configuration decides everything."""
 
 
-def decode(content: bytes, kind: type[T]) -> T | None:
+def decode[T](content: bytes, kind: type[T]) -> T | None:
     """Read a ring or a shared config. Returns None if it is not of format 1."""
     try:
         return msgspec.msgpack.decode(content, type=kind)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
 
 

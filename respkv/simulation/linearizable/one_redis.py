@@ -66,7 +66,9 @@ def matches(expected: object, reply: object) -> bool:
     if isinstance(expected, Matching):
         return expected.test(reply)
     if isinstance(expected, list):
-        return isinstance(reply, list) and len(reply) == len(expected) and all(map(matches, expected, reply))
+        if not isinstance(reply, list) or len(reply) != len(expected):
+            return False
+        return all(map(matches, expected, reply, strict=True))
     if isinstance(expected, CommandError):
         return isinstance(reply, Exception) and error_word(reply) == str(expected)
     return expected == reply

@@ -11,7 +11,7 @@ import json
 import random
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from respkv.databases import stored
 from respkv.datatypes.kinds.documents import DOCUMENT_KIND, PACKED_BYTES_MAX
@@ -35,9 +35,9 @@ PAUSES_S: Final = (0.005, 0.03, 0.1)
 AIMED_RATIO: Final = 0.6
 KEYS: Final = "ab"
 COPY: Final = b":copy"
-Change: TypeAlias = tuple[list[str], Callable[[Request], object]]
+type Change = tuple[list[str], Callable[[Request], object]]
 """A command without its key, and a function that records its request in the story."""
-Draw: TypeAlias = Callable[[Story, list[Value]], Change]
+type Draw = Callable[[Story, list[Value]], Change]
 """Draws a change, given the values that the client has read."""
 
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 import itertools
 import random
 from collections.abc import Iterable, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from respkv.simulation.clients import Reader
 from respkv.simulation.config_files import login_in
@@ -35,7 +35,7 @@ ONE_WAY_S: Final = (0.0, 1.5, 2.5)
 STEP_S: Final = 0.25
 """Clients read and write at this interval. It also exceeds the clock skew."""
 
-User: TypeAlias = frozenset[str] | None
+type User = frozenset[str] | None
 """The passwords and key patterns of a user, with `on` and `+flushall` if it has them. None if it does not exist."""
 
 
@@ -146,7 +146,7 @@ class Access:
         network.mend(cut, breaks=True)
         if not any(map(is_success, replies)) or "NOQUORUM" in map(code_of, replies):
             raise BrokenPromiseError(f"refused: a majority answers {replies}")
-        self._end(possible_users(itertools.permutations(map(Command, both, replies))))
+        self._end(possible_users(itertools.permutations(map(Command, both, replies, strict=False))))
 
     def revoke(self) -> None:
         """Revoke a login while a minority, which may be empty, is down or cut off. Then send a command to it."""

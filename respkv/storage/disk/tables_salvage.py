@@ -86,7 +86,7 @@ def _usable_rows(source: Tables, saved: Salvage) -> Iterator[RawRow]:
                 try:
                     # The units are read twice, because they need not fit into memory.
                     highest = max((number for number, _ in _units(source, record)), default=0)
-                except (DamageError, msgspec.DecodeError):
+                except DamageError, msgspec.DecodeError:
                     saved.damaged_partitions.add(partition)
                     saved.lost_collections_count += 1
                     continue

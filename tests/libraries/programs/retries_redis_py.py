@@ -34,7 +34,7 @@ def push(value, shape):
             client.rpush(key, value)
         else:
             client.pipeline(transaction=shape == "transaction").rpush(key, value).execute()
-    except (redis.RedisError, redis.RedisClusterException):
+    except redis.RedisError, redis.RedisClusterException:
         return "failed"
     return "ok"
 

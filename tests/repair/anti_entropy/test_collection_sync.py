@@ -108,7 +108,7 @@ class Replica:
         *_, result = self.syncing(other)
         return bool(result)
 
-    def syncing(self, other: Replica, *, gives: bool = True) -> Generator[bool | None, None, None]:
+    def syncing(self, other: Replica, *, gives: bool = True) -> Generator[bool | None]:
         """Yield None after each RPC and while the sync waits, and then its result."""
         steps: Generator[Any, Any, bool] = sync_collection(self.local, other.name, KEY, gives=gives)
         found: Any = None
@@ -163,7 +163,7 @@ def sync_in_disorder(history: History) -> list[Replica]:
     """Return replicas after syncs that overlap, end early and meet late writes, and then orderly ones."""
     rng = history.rng
     replicas = [Replica(copy, f"n{number}") for number, copy in enumerate([*history.copies, b""])]
-    running: list[Generator[bool | None, None, None]] = []
+    running: list[Generator[bool | None]] = []
     for _ in range(40):
         one, other = rng.sample(replicas, k=2)
         if rng.random() < 0.2 or not running:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from tools.benchmarks.loads.dialogues import Dialogue, connected
 from tools.benchmarks.loads.mixes import DIGESTS, Mix
@@ -33,8 +33,6 @@ QUIET_S = 0.1
 QUIET_SHARE = 0.06
 """Servers are quiet if they take less than this share of a core each, for `QUIET_S`."""
 SETTLING_S_MAX = 3.0
-
-Result = TypeVar("Result")
 
 
 @dataclass
@@ -174,7 +172,7 @@ class Bench:
             self.write(system, map(mix.create, range(self._keys(mix))))
         system.filled.update(("scripts", mix.create))
 
-    def in_turn(self, measurements: Sequence[Callable[[], Result]]) -> list[list[Result]]:
+    def in_turn[Result](self, measurements: Sequence[Callable[[], Result]]) -> list[list[Result]]:
         """Return the results of each measurement in all rounds. Every other round has the reverse order."""
         results: list[list[Result]] = [[] for _ in measurements]
         order = list(zip(measurements, results, strict=True))

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from tools.benchmarks.replay import Operation, ReplayError
 from tools.cluster.wire import Wire, errors_in, packed, wire_to
 
-Client = Generator[Operation, list[Any], None]
+Client = Generator[Operation, list[Any]]
 ROUND_S_MAX = 120
 
 
