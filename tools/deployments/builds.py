@@ -1,7 +1,8 @@
 """Builds conf/Dockerfile of this checkout, or of the last release, without a registry.
 
-Debian with its own Python stands in for the base image. The engine has no route out, so the packages and wheels that a
-build installs lie inside that image. It also has systemd, so that the units can run in the same image.
+Debian with conda-forge's Python stands in for the base image, in the version that each release names. The engine has no
+route out, so the packages and wheels that a build installs lie inside that image. It also has systemd, so that the
+units can run in the same image.
 """
 
 from __future__ import annotations
@@ -9,31 +10,42 @@ from __future__ import annotations
 import hashlib
 import re
 import shutil
-import sys
 import tempfile
 import tomllib
 from pathlib import Path
+from typing import NamedTuple
 
 from tools.deployments.checks import CONF, ROOT, FailedError, Workspace, attempt, need, probe, run
 from tools.deployments.engine import PROGRAMS, Engine, debian_source, started_engine
 
 LAST_RELEASE = "dc73aa5e"
-PROJECT, PINS = "pyproject.toml", "tools/pins/respkv.txt"
-PACKAGES = "python3,python3-venv,libpython3-dev,ca-certificates,netbase,tzdata,systemd,systemd-sysv,dbus"
+RELEASE_FILES = "conf/Dockerfile", "pyproject.toml", "tools/pins/respkv.txt"
+PACKAGES = "ca-certificates,netbase,tzdata,systemd,systemd-sysv,dbus"
 INSTALLED_BY_BUILDS = "gcc libc6-dev redis-tools"
 PATH = "/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin"
 COMPILE = " && respkv compile\n"
 BUILD_S = 3600
 OFFLINE = f"""
-cp -r "$WHEELS" "$1/srv/wheels"
+cp -a "$ADDED/wheels" "$ADDED/python" "$1/srv"
 rm -f "$1"/var/cache/apt/archives/*.deb
 APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get -qq install --download-only --no-install-recommends {INSTALLED_BY_BUILDS}
 mkdir "$1/srv/debs" && mv "$1"/var/cache/apt/archives/*.deb "$1/srv/debs"
 (cd "$1/srv/debs" && dpkg-scanpackages . > Packages)
 echo 'deb [trusted=yes] file:/srv/debs ./' > "$1/etc/apt/sources.list"
 printf '[global]\\nno-index = true\\nfind-links = /srv/wheels\\n' > "$1/etc/pip.conf"
-chroot "$1" python3 -m venv /usr/local
 """
+
+
+class Release(NamedTuple):
+    """The texts of the files in `RELEASE_FILES`, which say what the base image of a release must have."""
+
+    dockerfile: str
+    project: str
+    pins: str
+
+    @property
+    def python(self) -> str:
+        return str(re.findall(r"(?m)^FROM python:([\d.]+)-slim", self.dockerfile)[0])
 
 
 def base_name() -> str:
@@ -41,42 +53,49 @@ def base_name() -> str:
 
 
 def engine_with_base(workspace: Workspace) -> Engine:
-    engine, projects = workspace.once(started_engine), [((ROOT / PROJECT).read_text(), (ROOT / PINS).read_text())]
-    shown = [attempt("git", "show", f"{LAST_RELEASE}:{path}") for path in (PROJECT, PINS)]
+    engine, releases = workspace.once(started_engine), [Release(*((ROOT / path).read_text() for path in RELEASE_FILES))]
+    shown = [attempt("git", "show", f"{LAST_RELEASE}:{path}") for path in RELEASE_FILES]
     if not any(each.returncode for each in shown):
-        projects.append((shown[0].stdout, shown[1].stdout))
-    digest = hashlib.sha256(repr(([pins for _, pins in projects], PACKAGES, OFFLINE)).encode()).hexdigest()[:12]
+        releases.append(Release(*(each.stdout for each in shown)))
+    contents = [(each.python, each.pins) for each in releases], PACKAGES, OFFLINE
+    digest = hashlib.sha256(repr(contents).encode()).hexdigest()[:12]
     if not (archive := PROGRAMS / f"base-{digest}.tar").exists():
         for outdated in PROGRAMS.glob("base-*"):
             outdated.unlink()
-        _bootstrap(archive, projects)
-    engine.shell(f"docker import -c 'ENV PATH={PATH}' -c 'ENV LANG=C.UTF-8' {archive} {base_name()}", within_s=BUILD_S)
+        _bootstrap(archive, releases)
+    engine.shell(f"docker import -c 'ENV PATH={PATH}' -c 'ENV LANG=C.UTF-8' {archive} debian", within_s=BUILD_S)
+    for python in {each.python for each in releases}:
+        dockerfile = f"FROM debian\nRUN /srv/python/{python}/bin/python3 -m venv /usr/local"
+        engine.shell(f"echo '{dockerfile}' | docker build -t python:{python}-slim -", within_s=BUILD_S)
     return engine
 
 
-def _download_wheels(folder: Path, project: str, pins: str) -> None:
-    file = tomllib.loads(project)
+def _download(folder: Path, release: Release) -> None:
+    """Add the Python of a release and its wheels to a folder whose contents become /srv."""
+    if not (prefix := folder / "python" / release.python).exists():
+        places = "--prefix", prefix, "--relocate-prefix", f"/srv/python/{release.python}"
+        packages = "--override-channels", "--channel", "conda-forge", f"python={release.python}", "pip"
+        probe("conda-forge's Python", "micromamba", "create", "--yes", *places, *packages, within_s=BUILD_S)
+    file = tomllib.loads(release.project)
     extras = [
         name for extra in ("compile", "console", "s3") for name in file["project"]["optional-dependencies"][extra]
     ]
-    # redis-py needs async-timeout with the Python 3.11.2 of Debian 12.
-    wanted = *file["build-system"]["requires"], *file["project"]["dependencies"], *extras, "setuptools", "async-timeout"
-    (folder / "pins.txt").write_text(pins)
+    wanted = *file["build-system"]["requires"], *file["project"]["dependencies"], *extras, "setuptools"
+    (folder / "pins.txt").write_text(release.pins)
     options = "--dest", folder / "wheels", "-c", folder / "pins.txt"
-    run(sys.executable, "-m", "pip", "download", *options, *wanted, within_s=BUILD_S)
+    run(prefix / "bin" / "python3", "-m", "pip", "download", *options, *wanted, within_s=BUILD_S)
 
 
-def _bootstrap(archive: Path, projects: list[tuple[str, str]]) -> None:
-    """`projects` has the texts of `PROJECT` and `PINS` for each release whose image is built on this base."""
-    mmdebstrap, (mirror, release) = need("mmdebstrap", debian="mmdebstrap"), debian_source()
+def _bootstrap(archive: Path, releases: list[Release]) -> None:
+    mmdebstrap, (mirror, debian) = need("mmdebstrap", debian="mmdebstrap"), debian_source()
     need("dpkg-scanpackages", debian="dpkg-dev")
-    print(f"  installing Debian {release} as the base image", flush=True)
+    print(f"  installing Debian {debian} as the base image", flush=True)
     with tempfile.TemporaryDirectory() as name:
-        for project, pins in projects:
-            _download_wheels(Path(name), project, pins)
+        for release in releases:
+            _download(Path(name), release)
         options = "--variant=apt", "--mode=root", f"--include={PACKAGES}", f"--customize-hook=set -e\n{OFFLINE}"
-        private = "unshare", "--mount", "--propagation=private", "env", f"WHEELS={name}/wheels"
-        words = *private, mmdebstrap, *options, release, f"{name}/base.tar", mirror
+        private = "unshare", "--mount", "--propagation=private", "env", f"ADDED={name}"
+        words = *private, mmdebstrap, *options, debian, f"{name}/base.tar", mirror
         probe("to install Debian into a folder", *words, within_s=BUILD_S)
         shutil.move(f"{name}/base.tar", archive)
 
