@@ -1,4 +1,4 @@
-"""A Celery worker with no setting but its address, and more tasks than it can finish. Each one increments `done`."""
+"""A Celery worker with no setting but its address. Each task increments `done`, and adds the next, so it stays busy."""
 
 import os
 
@@ -26,10 +26,11 @@ Connection.collect = collect_and_forget_channel
 
 @app.task(name="count", rate_limit="20/s")
 def count():
+    count.delay()
     return redis.Redis.from_url(url).incr("done")
 
 
 if __name__ == "__main__":
-    for _ in range(1000):
+    for _ in range(100):
         count.delay()
     app.worker_main(["--quiet", "worker", "-c", "1"])

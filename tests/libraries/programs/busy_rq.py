@@ -1,4 +1,4 @@
-"""`rq worker` without options, and more jobs than it can finish. Each one increments `done`."""
+"""`rq worker` without options, and a queue that never runs empty. Each job increments `done`, and adds the next."""
 
 import os
 import time
@@ -12,9 +12,10 @@ client = redis.Redis(host=os.environ["REDIS_HOST"], port=int(os.environ["REDIS_P
 
 def count():
     time.sleep(0.05)
+    rq.Queue(connection=client).enqueue("busy_rq.count")
     return client.incr("done")
 
 
 if __name__ == "__main__":
-    rq.Queue(connection=client).enqueue_many([rq.Queue.prepare_data("busy_rq.count") for _ in range(500)])
+    rq.Queue(connection=client).enqueue_many([rq.Queue.prepare_data("busy_rq.count") for _ in range(100)])
     main(["worker"])
