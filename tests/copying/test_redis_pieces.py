@@ -103,7 +103,10 @@ def change_between_requests(monkeypatch: pytest.MonkeyPatch, change: Any) -> Non
 
 @pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS)
-@pytest.mark.parametrize("permissions", ["+@all", "+@read +@connection +function|list", "+@all -memory"])
+@pytest.mark.parametrize(
+    "permissions",
+    [pytest.param("+@all", marks=pytest.mark.release), "+@read +@connection +function|list", "+@all -memory"],
+)
 def test_a_nearly_full_source_evicts_nothing(source: Any, target: Any, permissions: str) -> None:
     fill_with_large_keys(source)
     source.execute_command("ACL", "SETUSER", "reader", "on", ">x", "~*", *permissions.split())

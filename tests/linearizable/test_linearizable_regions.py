@@ -71,7 +71,7 @@ def lose_each_region(scene: Scene, fault: str) -> None:
         (SMALL, "break", 0.08),
         (SMALL, "kill", 0.08),
         (SMALL, "stall", 0.5),
-        (LARGE, "stall", 0.08),
+        pytest.param(LARGE, "stall", 0.08, marks=pytest.mark.release),
         (LARGE, "kill", 0.08),
     ],
 )
@@ -120,7 +120,9 @@ def go_on_without(scene: Scene, dead: list[int], *changes: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("regions", "lost"), [(SMALL, "ap"), (SMALL, "us"), (LARGE, "us")])
+@pytest.mark.parametrize(
+    ("regions", "lost"), [(SMALL, "ap"), (SMALL, "us"), pytest.param(LARGE, "us", marks=pytest.mark.release)]
+)
 def test_a_dead_region_leaves_while_the_others_go_on(regions: str, lost: str) -> None:
     scene = three_regions(regions, think_s=1.0)
     go_on_without(scene, scene.indexes(lost), f"RESPKV LEAVE {lost}")

@@ -139,6 +139,7 @@ def test_a_replica_that_lacks_only_the_last_write_spares_the_version_check() -> 
     assert (first.replies + second.replies, statistics.version_checks_total) == ([2, 3], before)
 
 
+@pytest.mark.release
 def test_most_reads_of_such_a_seed_take_this_way(monkeypatch: pytest.MonkeyPatch) -> None:
     worlds: list[World] = []
     start = World.start

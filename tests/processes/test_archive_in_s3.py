@@ -22,7 +22,7 @@ from tests.support.command_line import respkv
 from tools.cluster.harness import running_cluster, wait_until
 from tools.cluster.s3 import BUCKET, KEY_ID, SECRET, running_s3
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.stock("seaweedfs")]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.release, pytest.mark.stock("seaweedfs")]
 
 URL = f"s3://{BUCKET}/shop"
 ACCOUNTS, EACH, RESTORES = 20, 1000, 20

@@ -186,6 +186,7 @@ def test_a_node_is_killed_and_started_and_the_network_cut_from_the_page(tmp_path
 
 @pytest.mark.slow
 @pytest.mark.stock("chromium")
+@pytest.mark.release
 def test_the_page_shows_regions_and_their_lag_and_cuts_and_heals_their_link(tmp_path):
     eu = free_run(2)
     us = eu + 1

@@ -89,6 +89,7 @@ def test_backups_under_load_have_the_right_sum_each_job_once_and_all_that_was_ac
         wait_until("the shares are deleted", lambda: not list(cluster[0].folder.glob("holds/*")))
 
 
+@pytest.mark.release
 def test_backups_are_whole_while_a_node_joins_and_another_leaves(tmp_path, capsys):
     with running_cluster(tmp_path, count=3) as cluster:
         first = cluster[0]

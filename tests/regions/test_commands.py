@@ -44,7 +44,13 @@ def check_local(scene: Scene, index: int, number: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("regions", "fault"), [(TWO, "stall"), (TWO, "break"), (TWO, "kill"), ("eu eu ap us us", "stall")]
+    ("regions", "fault"),
+    [
+        pytest.param(TWO, "stall", marks=pytest.mark.release),
+        pytest.param(TWO, "break", marks=pytest.mark.release),
+        (TWO, "kill"),
+        ("eu eu ap us us", "stall"),
+    ],
 )
 def test_no_command_waits_for_another_region_before_during_or_after_a_cut(regions: str, fault: str) -> None:
     scene = Scene(regions=regions, directives={"db2-consistency": "linearizable", "notify-keyspace-events": "KA"})

@@ -35,6 +35,7 @@ def test_the_first_seed_in_which(feature):
 
 
 @pytest.mark.slow
+@pytest.mark.release
 def test_seeds_pass_and_reap_tombstones():
     assert sum(played(seed).reaped > 0 for seed in range(101, 121)) >= 3
 

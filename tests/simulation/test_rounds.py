@@ -24,7 +24,7 @@ ROUNDS = {
     "--overload": 8,
 }
 """The options of each kind, and how many of its seeds are played. `test_linearizable_seeds.py` has those seeds."""
-SEEDS_IN_A_TEST = 12
+SEEDS_IN_A_TEST = 6
 """Starting the tool costs as much as a seed. CI runs the first test of each kind, and the stage `release` the rest."""
 FIRST_SEED = 201
 """Other tests play the lower ones."""
@@ -56,7 +56,12 @@ def test_seeds(kind, first):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("fault", "seed"), [("hang", 202), pytest.param("crash", 202, marks=pytest.mark.release), ("dead-link-in", 204)]
+    ("fault", "seed"),
+    [
+        ("hang", 202),
+        pytest.param("crash", 202, marks=pytest.mark.release),
+        pytest.param("dead-link-in", 204, marks=pytest.mark.release),
+    ],
 )
 def test_gray_failures_on_24_nodes(fault, seed):
     (line,) = play_seeds(f"--seeds {seed} --gray --with {fault} --nodes 24")

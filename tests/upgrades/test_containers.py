@@ -17,7 +17,9 @@ from tools.chart import objects_in, render
 from tools.cluster.harness import ROOT, running_cluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
-earlier_releases = pytest.mark.parametrize("commit", [FORMAT_8, RELEASE_0_8, RELEASE_0_10])
+earlier_releases = pytest.mark.parametrize(
+    "commit", [*(pytest.param(old, marks=pytest.mark.release) for old in (FORMAT_8, RELEASE_0_8)), RELEASE_0_10]
+)
 
 
 @contextmanager

@@ -12,7 +12,9 @@ from tools.cluster.harness import running_cluster, wait_until
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
-@pytest.mark.parametrize("commit", [FORMAT_2, FORMAT_6, FORMAT_7])
+@pytest.mark.parametrize(
+    "commit", [*(pytest.param(old, marks=pytest.mark.release) for old in (FORMAT_2, FORMAT_6)), FORMAT_7]
+)
 def test_an_edit_and_a_missed_config_set_of_an_earlier_release_both_stay(tmp_path, release, commit):
     earlier = [*release(commit), "server"]
     with running_cluster(tmp_path, count=2, start=False) as cluster:

@@ -64,6 +64,7 @@ def test_every_type_opens_whole_and_is_converted_although_the_node_is_killed(tmp
         assert read(node) == expected
 
 
+@pytest.mark.release
 def test_a_cluster_is_upgraded_node_by_node_and_a_node_can_go_back(tmp_path, release):
     earlier = [*release(FORMAT_7), "server"]
     with running_cluster(tmp_path, count=3, directives=DIRECTIVES, start=False) as cluster:

@@ -89,6 +89,7 @@ def formats_of(cluster):
     return {(int(node.info("respkv")["respkv_format"]), read_format(node.folder)) for node in cluster.nodes}
 
 
+@pytest.mark.release
 def test_either_release_leads_and_the_format_switches_only_without_a_hold(tmp_path, release):
     earlier = [*release(RELEASE_0_8), "server"]
     with running_cluster(tmp_path, count=2, directives=DIRECTIVES, start=False) as cluster:

@@ -39,6 +39,7 @@ def restart(cluster, entry):
         cluster.wait_ready()
 
 
+@pytest.mark.release
 def test_a_policy_of_release_0_5_evicts_nothing_until_it_or_a_limit_is_set_anew(tmp_path, release):
     with running_cluster(tmp_path, count=2, directives=[*LIMITS, *POLICIES], start=False) as cluster:
         node, present = cluster[0], cluster[0].entry

@@ -70,7 +70,8 @@ def test_a_cluster_without_regions_is_upgraded_under_load_and_its_leaders_take_t
         load.check_ledger(may_be_done=lambda _: False)
 
 
-@pytest.mark.parametrize(("commit", "number"), [pytest.param(FORMAT_2, 2, marks=pytest.mark.release), (FORMAT_3, 3)])
+@pytest.mark.release
+@pytest.mark.parametrize(("commit", "number"), [(FORMAT_2, 2), (FORMAT_3, 3)])
 def test_a_cluster_has_databases_once_its_last_node_is_upgraded(tmp_path, release, commit, number):
     with running_cluster(tmp_path, count=3, directives=PATIENT, start=False) as cluster:
         first, present = cluster[0], cluster[0].entry

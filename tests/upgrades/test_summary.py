@@ -16,7 +16,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 COUNT = 3000
 
 
-@pytest.mark.parametrize("how", [signal.SIGTERM, pytest.param(signal.SIGKILL, marks=pytest.mark.release)])
+@pytest.mark.release
+@pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGKILL])
 def test_a_summary_from_before_the_earlier_release_ran_gives_no_wrong_count(tmp_path, release, how):
     directives = ("--maxmemory", "20mb", "--ring-size", "16", "--appendfsync", "always", "--request-timeout", "15000")
     with running_cluster(tmp_path, count=1, directives=directives) as cluster:

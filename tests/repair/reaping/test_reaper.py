@@ -336,7 +336,7 @@ def test_info_names_replicas_that_differ() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("maxmemory", ["0", "100kb"])
+@pytest.mark.parametrize("maxmemory", ["0", pytest.param("100kb", marks=pytest.mark.release)])
 def test_reaping_keeps_up_with_clients_that_find_the_node_slow(maxmemory: str) -> None:
     scene = Scene(nodes=1, directives={"tombstone-grace": "1", "maxmemory": maxmemory}, memtable_bytes=1 << 15)
     scene.node(0).context.facts.loop_lag_ms = 1000
