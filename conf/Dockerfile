@@ -12,7 +12,9 @@ COPY respkv /opt/respkv/respkv
 # The lock names the version of every package. As variables, the constraints also apply to the build tools.
 RUN PIP_CONSTRAINT=/opt/respkv/tools/pins/respkv.txt PIP_BUILD_CONSTRAINT=/opt/respkv/tools/pins/respkv.txt \
     pip install --no-cache-dir "/opt/respkv[compile,console,s3]" && respkv compile
-RUN mkdir -p /usr/local/respkv-compiled && pip uninstall -y -q mypy mypy-extensions ast-serialize pathspec setuptools pip
+# The wheel of lupa includes 16 MB of its sources.
+RUN mkdir -p /usr/local/respkv-compiled && pip uninstall -y -q mypy mypy-extensions ast-serialize pathspec setuptools pip \
+    && rm -f /usr/local/lib/python3.14/site-packages/lupa/*.c
 
 FROM python:3.14-slim
 # The user is that of the Helm chart. Any other may write to /data too, for `docker run --user`.
