@@ -27,6 +27,10 @@ STORIES = {
         643936334,
         [("join", 397240595), ("join", 495768446), ("revoke", 1059707636)],
     ),
+    "a saved password of the default user overrides an edited requirepass": (
+        877464891,
+        [("command", 145034959), ("leave", 490856005), ("save", 712888014), ("roll_out", 693983289)],
+    ),
     "commands during a rollout": (3, [("overrule", 3)]),
     "a rollout that changes no file undoes no command, although a member has foreign files": (
         616446667,

@@ -47,6 +47,11 @@ _CONSTANT: Final = {"tombstone-grace": "61", **ADMIN}
 """With these lines, no rollout removes all directives or all users. That would count as a missing file."""
 
 
+def _overrides_requirepass(host: Host) -> bool:
+    """Return whether the files give `default` a password that is not merely a copy of their `requirepass`."""
+    return bool(passwords_in(host.right.value(_DEFAULT)) - {host.read.value(PASSWORD)})
+
+
 class OperatorRun:
     """Plays the actions of a scenario. Each public method except `play` is one."""
 
@@ -399,6 +404,8 @@ class OperatorRun:
             return None
         is_for_all = hosts == self._members
         if not is_for_all and (self._needs_majority or line == PASSWORD):
+            return None
+        if line == PASSWORD and any(map(_overrides_requirepass, self._members)):
             return None
         former, shown = {host.read.value(line) for host in self._members}, self._shown(running[0])[line]
         if not value and line not in USERS and (line == PASSWORD or former != {shown}):
