@@ -371,3 +371,11 @@ def test_a_write_of_another_region_after_the_expiry_undoes_the_removal_of_a_rang
     fill.region, removal.region, write.region = "eu", "eu", region
     played = _Round(0, b"k", "eu", [b"a", b"b"], 0, 2, fill, removal, writes=[(b"c", write)], may_expire=may_expire)
     assert len(list(RangeRemovals(world)._left(played, [b"b", b"c"]))) == is_wrong
+
+
+def test_a_key_may_expire_while_its_database_is_scanned():
+    scene = Scene()
+    scene.ask(0, *(f"SET key{number} value PX {1000 + number}" for number in range(200)))
+    scene.run(1)
+    assert scene.ask(0, "EXISTS key199") == [1]
+    assert list(check_startup_scans(scene.world)) == []

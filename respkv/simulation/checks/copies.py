@@ -209,10 +209,14 @@ def check_startup_scans(world: World) -> Iterator[str]:
         yield from [f"database {database}: {violation}" for violation in _check_startup_scan(world, database)]
 
 
-def _evicted(world: World, database: int) -> set[bytes]:
-    """Return the keys of a cache that have no value by now. After a rebuild, its leader may still be evicting."""
-    keys = [key for key in all_keys(world) if database_of(key) == database] if database == world.scenario.cache else []
-    return {shown(key) for key in keys if not is_visible(newest_record(world, key), world.furthest_wall_ms())}
+def _ended(world: World, database: int, records: dict[bytes, bytes]) -> set[bytes]:
+    """Return the keys that have lost their values since `records` was read, because the check itself takes time.
+
+    Any key may expire meanwhile. After a rebuild, the leader of a cache may also still be evicting.
+    """
+    if database == world.scenario.cache:
+        records = {shown(key): newest_record(world, key) for key in all_keys(world) if database_of(key) == database}
+    return {key for key, record in records.items() if not is_visible(record, world.furthest_wall_ms())}
 
 
 def _check_startup_scan(world: World, database: int) -> Iterator[str]:
@@ -234,7 +238,7 @@ def _check_startup_scan(world: World, database: int) -> Iterator[str]:
         reader = Reader(world, process)
         reader.select(database)
         (size,) = reader.ask([b"DBSIZE"])
-        surely -= _evicted(world, database)
+        surely -= _ended(world, database, records)
         if not isinstance(size, int) or not len(surely) <= size <= stored:
             yield f"DBSIZE on n{process.index} is {size}, there are {len(surely)} keys"
         scanned: list[bytes] = []
@@ -248,7 +252,7 @@ def _check_startup_scan(world: World, database: int) -> Iterator[str]:
             scanned += reply[1]
             if cursor == b"0":
                 break
-        surely -= _evicted(world, database)
+        surely -= _ended(world, database, records)
         if not surely <= set(scanned) <= visible or len(scanned) != len(set(scanned)):
             lacking, extra = sorted(surely - set(scanned)), sorted(set(scanned) - visible)
             yield f"SCAN on n{process.index} lacks {lacking}, has {extra} or twice"
