@@ -13,9 +13,10 @@ Rule 3: a small file tells the node to leave them in the tables after a restart,
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable
-from itertools import islice
+from itertools import compress, islice
 from typing import Final, NamedTuple
 
 from respkv.background.local_node import LocalNode
@@ -169,11 +170,10 @@ class DeadKeys:
         old_ms = self._local.turn.wall_ms - 2000 * (settings.tombstone_grace + settings.min_downtime)
         size = old_count = 0
         dead: list[int] = []
-        for _ in range(SAMPLED_PARTITIONS):
-            after = self._sampled_partition + 1
-            partition = next(
-                each % len(reapable) for each in range(after, after + len(reapable)) if reapable[each % len(reapable)]
-            )
+        # No partition is sampled twice, because skipping over its keys takes long if one partition has them all.
+        filled = list(compress(range(len(reapable)), reapable))
+        first = bisect_right(filled, self._sampled_partition)
+        for partition in (filled[first:] + filled[:first])[:SAMPLED_PARTITIONS]:
             self._sampled_partition, records = partition, store.records(partition)
             stride = len(reapable[partition]) // SAMPLED_PER_PARTITION + 1
             for key, since_ms in islice(reapable[partition].items(), 0, None, stride):
