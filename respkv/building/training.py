@@ -17,6 +17,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import product
 from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any
@@ -80,6 +81,25 @@ LOADS = (
     "SELECT 2; SET a 1; FLUSHDB",
 )
 """The commands of one round of each load. `|` separates clients, and `#` stands for the number of the round."""
+_JOB_SCRIPTS = (
+    'local n = redis.call("INCR", KEYS[1]) redis.call("HSET", ARGV[1] .. n, "a", 1, "b", 2) '
+    'redis.call("LPUSH", KEYS[2], n) return redis.call("XADD", KEYS[3], "MAXLEN", "~", 99, "*", "job", n)',
+    'local job = ARGV[1] .. redis.call("RPOPLPUSH", KEYS[2], KEYS[4]) redis.call("SET", job .. "l", 1, "PX", 9000) '
+    'redis.call("HINCRBY", job, "c", 1) return redis.call("HGETALL", job)',
+    'local job = ARGV[1] .. redis.call("RPOP", KEYS[4]) return redis.call("DEL", job, job .. "l")',
+)
+"""They add, start and end a job. Like those of job libraries, they compute its key."""
+APPLICATION_LOADS = (
+    "; ".join(f"EVAL '{script}' 4 {{j}}n {{j}}w {{j}}e {{j}}s {{j}}" for script in _JOB_SCRIPTS),
+    f"EVALSHA {_SHA1} 1 r@ a",
+    "MULTI; ZREMRANGEBYSCORE w:@ 0 (#; ZADD w:@ # #; ZCARD w:@; EXPIRE w:@ 60; EXEC",
+    "HSET user@ a 1 b 2 c 3; HSET user@ b #; HGETALL user@; HSET user@ c #; HGET user@ a",
+    "LPUSH feed@ a# b#; LTRIM feed@ 0 4; LRANGE feed@ 0 3",
+    "ZINCRBY z # a@; ZREVRANK z a@; ZREVRANGE z 0 9 WITHSCORES",
+)
+"""What many clients send at once, in the same notation. `@` stands for the number of the client.
+
+With a single client, the work of each turn hides that of the commands, so they would not be optimized."""
 SHARDED_LOADS = (
     "SET a value | SET b value | SET c value | GET d",
     "GET a; GET b; INCR c#; SET l# a NX PX 900; MGET a b; MULTI; INCR {m}a; INCR {m}b; EXEC",
@@ -103,12 +123,14 @@ SEEDS = (
 STOCK = 300
 """So many keys are written before a node joins, and so many elements to each large collection."""
 FLOOD_CLIENTS = 100
+APPLICATION_CLIENTS, APPLICATION_ROUNDS = 24, 4
 IDLE_S = 16
 PATIENCE_S = 60.0
 UNSIMULATED = {
     "server/sockets": "serve take post post_from_thread",
     "server/clients": "ready _receive read_ahead send send_and_tell _send_pending _hold_or_not _may_read _watch "
     "throttle _has_enough",
+    "node/node": "pause_until",
     "server/peers": "ready send _send_now hear",
     "server/reactor": "run _turn _rare _work",
     "server/disk": "obey _needs_sync _size_of _load_some is_quiet",
@@ -160,10 +182,18 @@ class Cluster:
                 for command in pipelines[0]:
                     self._exchange([(sent[0][0], [command])])
 
-    def _exchange(self, sent: list[tuple[Reader, list[list[bytes]]]]) -> None:
+    def run_at_once(self, load: str, rounds: int = APPLICATION_ROUNDS) -> None:
+        """Let clients of all nodes send each command of a load at the same moment, or its whole transaction."""
+        readers = [Reader(self._world, self._world.processes[number % 3]) for number in range(APPLICATION_CLIENTS)]
+        for number, step in product(range(rounds), [load] if load.startswith("MULTI") else load.split("; ")):
+            script = step.replace("#", str(number))
+            sent = [(reader, _commands(script.replace("@", str(place)))) for place, reader in enumerate(readers)]
+            self._exchange(sent, pause_s=0.0)
+
+    def _exchange(self, sent: list[tuple[Reader, list[list[bytes]]]], *, pause_s: float = 0.005) -> None:
         for reader, commands in sent:
             reader.send(commands)
-            self._world.schedule.run_until(self._world.schedule.now + 0.005)
+            self._world.schedule.run_until(self._world.schedule.now + pause_s)
         self._wait(lambda: "".join(f"no reply: {reader.waiting[0]}" for reader, _ in sent if reader.waiting), 0.002)
         for reader, commands in sent:
             for command, reply in zip(commands, reader.replies[-len(commands) :], strict=True):
@@ -231,6 +261,8 @@ def _phases() -> Iterator[Callable[[], object]]:
     yield cluster.fill
     for load in LOADS:
         yield partial(cluster.run, load)
+    for load in APPLICATION_LOADS:
+        yield partial(cluster.run_at_once, load)
     yield cluster.flood
     yield cluster.copy_collections
     yield cluster.grow

@@ -48,7 +48,10 @@ class _Function(NamedTuple):
     def stem(self) -> str:
         """The name without what tells a function from its wrapper, or a class from its allocator."""
         name = self.name.removeprefix("CPyDef_").removeprefix("CPyPy_")
-        return name.replace("_____mypyc__", "___", 1) if name.endswith("_setup") else name
+        if not name.endswith("_setup"):
+            return name
+        # mypyc escapes three underscores in a row as `___3_`. They occur before the name of a private class.
+        return name.replace("_____mypyc___3_", "____", 1).replace("_____mypyc__", "___", 1)
 
     @property
     def cost(self) -> float:

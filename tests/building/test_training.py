@@ -5,7 +5,15 @@ from functools import partial
 import pytest
 
 from respkv.building import stored_profile
-from respkv.building.training import LOADS, WATCHED_LOADS, Cluster, TrainingError, profile, unsimulated_functions
+from respkv.building.training import (
+    APPLICATION_LOADS,
+    LOADS,
+    WATCHED_LOADS,
+    Cluster,
+    TrainingError,
+    profile,
+    unsimulated_functions,
+)
 from respkv.compilation import PACKAGE, PROFILE_FILE
 
 pytestmark = pytest.mark.slow
@@ -16,6 +24,8 @@ def test_every_load_runs_without_an_error() -> None:
     cluster.fill()
     for load in LOADS:
         cluster.run(load, rounds=2)
+    for load in APPLICATION_LOADS:
+        cluster.run_at_once(load, rounds=1)
     cluster.copy_collections()
     cluster.grow()
     with pytest.raises(TrainingError, match="GET: WRONGTYPE"):

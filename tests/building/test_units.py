@@ -42,6 +42,12 @@ def test_a_class_is_allocated_and_freed_by_hot_functions_if_a_hot_function_creat
     assert choose_hot([source], HEATS, sizes_max=[10_000])[0] == {*support, "CPyDef_a___One___run"}
 
 
+def test_a_private_class_is_allocated_by_a_hot_function_too() -> None:
+    creator = function("CPyDef_a___One___run", python="run", line=3, body="    CPyDef_a____Made();\n")
+    source = "static PyTypeObject CPyType_a____Made_template_ = {\n};\n" + function("CPyDef_a_____mypyc___3_Made_setup")
+    assert "CPyDef_a_____mypyc___3_Made_setup" in choose_hot([source + creator], HEATS, sizes_max=[10_000])[0]
+
+
 def test_only_what_both_parts_need_stops_being_static() -> None:
     cold = "static int\ncold(void)\n{\n    return hot() + other[0];\n}\n"
     hot, rest = split(
