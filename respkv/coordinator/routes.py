@@ -1,7 +1,7 @@
 """Where the reads and writes of some partitions go, given what this node believes about the others. Pure.
 
-A route has only nodes of the own region, unless its database is linearizable. Other regions get the writes from
-`relay`.
+A *route* lists the nodes that get them. It has only nodes of this node's region, unless its database is linearizable.
+Other regions get the writes from `relay`.
 """
 
 from __future__ import annotations

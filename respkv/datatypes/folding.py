@@ -17,9 +17,9 @@ Rule 3: A new sum lists the totals that it has replaced, and a command that remo
 handles a replica that gets the deletion before the fold. Once all replicas have the sum, another fold drops the list.
 Rule 4: A fold has seen all writes of the actors that it folds, and its causal context says so. If a later total of such
 an actor arrived afterwards, its increments would count twice. So the total of a living actor is never folded.
-Rule 5: A sum has the timestamp at which its anchor began, and all folds have the same actor. So only the later of two
-sums counts, as with two totals of one leader (see `cells.counting`). It includes the earlier sum, even without having
-seen it.
+Rule 5: A sum has the timestamp at which its anchor began, and all sums are written under one reserved actor
+(`FOLDER`). So only the later of two sums counts, as with two totals of one leader (see `cells.counting`). It includes
+the earlier sum, even without having seen it.
 Rule 6: A *reset*, such as DEL, leaves a *receipt* for the amount that it has removed from another leader's total (see
 `receipts`). A total with a receipt is not folded. A fold removes a receipt that applies to no total, once all replicas
 have the reset that wrote the receipt, and all earlier writes.

@@ -1,6 +1,6 @@
 """Decides what the audit log says about a login, a refusal or a command. Pure.
 
-Rule: No word reaches a line unless the declaration of its command has allowed it (`Command.audited`).
+Rule: An argument is logged only if the declaration of its command allows that (`Command.audited`).
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""The keys that clients have used on this node lately. `node.upkeep.caches` sends them to their leaders. Pure.
+"""Counts how often clients have used each key on this node lately. Pure.
 
-Eviction ranks keys by these counts. The client's node counts the keys that a command names. Keys that a script or a
-pattern of SORT uses are known only to the node that runs the command, so it counts them (`Keyspace.note_uses`).
+`node.upkeep.caches` sends the counts to the keys' leaders, which rank keys for eviction by them. The client's node
+counts the keys that a command names. Keys that a script or a pattern of SORT uses are known only to the node that runs
+the command, so it counts them (`Keyspace.note_uses`).
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ Rule 1: Every replica reports, whatever has changed its copy. A consumer may hav
 Rule 2: A node does not report the partitions that it is still copying. Their other replicas have reported those keys.
 But a replica that is rebuilt in place does report, because consumers may have read its outdated copies.
 Rule 3: After a crash, the backlog is the last checkpoint plus the keys that were logged after it. So a checkpoint is
-written at the end of a turn, when the store has published its changes.
+written at the end of an iteration of the event loop, when the store has published its changes.
 Rule 4: A checkpoint follows whenever changed records are written to RocksDB (a freeze), because the earlier log is
 deleted then.
 Rule 5: A flush or a new pattern causes a rescan. The checkpoint has the last of both, so a crash cannot hide them. A
