@@ -92,6 +92,8 @@ def test_a_restored_node_in_its_living_cluster_begins_a_new_chain_by_itself(tmp_
         cluster.start()
         wait_archived(cluster)
         assert len(list(url.glob(f"*/{node.id}/*"))) >= 2
+        # Only uploads from after the start of the new chain show that the cluster has run in between.
+        wait_archived(cluster)
         assert restored_value(url, cluster[0]) == b"later"
 
 
