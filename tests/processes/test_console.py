@@ -171,8 +171,9 @@ def test_a_node_is_killed_and_started_and_the_network_cut_from_the_page(tmp_path
         page.get_by_role("button", name="R=1 W=3").press("Enter")
         answer(page, "Change R=2 W=2 to R=1 W=3 for the whole cluster?", "Change R and W")
         # Until all nodes have a change, the higher R and W apply. The page may sample that moment too.
-        changes = page.locator("#events li", has_text="quorums", has_not_text="N=3 R=2 W=3 sloppy=yes")
-        expect(changes).to_have_text([re.compile("N=3 R=1 W=3 sloppy=yes")])
+        expect(page.locator("#events li", has_text="quorums", has_not_text="N=3 R=2 W=3 sloppy=yes")).to_have_text(
+            [re.compile("N=3 R=1 W=3 sloppy=yes")]
+        )
         expect(page.locator("#chosen")).to_have_text("With R=1 and W=3")
         page.get_by_role("button", name="for 30 seconds").click()
         answer(page, f"Partition the network between {names[0]} ", "Partition")
