@@ -99,20 +99,21 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    mark_slow_cases(items)
+    mark_further_cases(items, "slow")
+    mark_further_cases(items, "release")
     if is_quick_run(config):
         play_fewer_examples(items)
     group_tests(items)
 
 
-def mark_slow_cases(items: list[pytest.Item]) -> None:
-    """Mark all cases but the first as slow, in each test with the marker `slow_cases`."""
+def mark_further_cases(items: list[pytest.Item], marker: str) -> None:
+    """Give a marker to all cases but the first, in each test that has it with the suffix `_cases`."""
     seen = set()
     for item in items:
-        if item.get_closest_marker("slow_cases"):
+        if item.get_closest_marker(f"{marker}_cases"):
             test = item.nodeid.partition("[")[0]
             if test in seen:
-                item.add_marker(pytest.mark.slow)
+                item.add_marker(marker)
             seen.add(test)
 
 

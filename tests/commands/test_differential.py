@@ -230,6 +230,7 @@ def is_comparable(command: Command) -> bool:
 
 
 @pytest.mark.slow
+@pytest.mark.release_cases
 @pytest.mark.parametrize("nodes", [1, 3])
 @given(packets=packets, coolings=st.lists(st.booleans(), min_size=12, max_size=12))
 @settings(

@@ -105,7 +105,10 @@ def change_between_requests(monkeypatch: pytest.MonkeyPatch, change: Any) -> Non
 @pytest.mark.parametrize("program", PROGRAMS)
 @pytest.mark.parametrize(
     "permissions",
-    [pytest.param("+@all", marks=pytest.mark.release), "+@read +@connection +function|list", "+@all -memory"],
+    [
+        "+@read +@connection +function|list",
+        *(pytest.param(each, marks=pytest.mark.release) for each in ("+@all", "+@all -memory")),
+    ],
 )
 def test_a_nearly_full_source_evicts_nothing(source: Any, target: Any, permissions: str) -> None:
     fill_with_large_keys(source)

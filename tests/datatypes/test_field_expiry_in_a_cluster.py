@@ -252,7 +252,7 @@ def expiring_in_slow_steps(scene: Scene, leader: int, *, lasting_count: int) -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("lasting_count", [pytest.param(3, marks=pytest.mark.release), 300])
-@pytest.mark.parametrize("is_emptied", [False, True])
+@pytest.mark.parametrize("is_emptied", [pytest.param(False, marks=pytest.mark.release), True])
 def test_commands_do_not_wait_for_a_long_removal_and_see_no_field_again(lasting_count, is_emptied) -> None:
     scene, leader = linearizable()
     expiring_in_slow_steps(scene, leader, lasting_count=lasting_count)

@@ -58,6 +58,7 @@ def test_a_late_delta_is_news() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.release_cases
 @pytest.mark.parametrize("start", range(0, 1000, 500))
 def test_copies_agree_after_any_history(start: int) -> None:
     for seed in range(start, start + 500):

@@ -92,7 +92,7 @@ EXCLUSIVE = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize("lines", EXCLUSIVE)
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in (1, 2, 3))])
 def test_only_one_of_several_writes_if_absent_succeeds(lines: list[str], seed: int) -> None:
     world = World(5, seed=seed)
     clients = [world.connect(index) for index in range(5)]

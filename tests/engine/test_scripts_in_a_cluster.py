@@ -69,6 +69,7 @@ def test_a_script_finds_recent_values_of_undeclared_keys_after_its_first_write()
 
 
 @pytest.mark.slow
+@pytest.mark.release_cases
 @pytest.mark.parametrize("seed", [4, 7, 10, 11])
 def test_commands_in_scripts_that_declare_no_keys_pass_all_checks(seed: int) -> None:
     scenario = replace(draw(seed), undeclared=True, faults=("cut", "slow-link"), fault_pause_s=0.4, think_s=0.03)

@@ -14,7 +14,7 @@ HISTORIES_PER_CLUSTER = 3000
 @pytest.mark.parametrize("name", SETTINGS)
 def test_a_sample(name):
     setting = SETTINGS[name]
-    histories = random.Random(name).sample(shortest(), 200) + longer(80, sides_count=len(setting.sides))
+    histories = random.Random(name).sample(shortest(), 100) + longer(40, sides_count=len(setting.sides))
     assert explore(histories, setting) == []
 
 

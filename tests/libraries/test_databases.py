@@ -21,7 +21,13 @@ CACHE_DATABASE = 15
 # A busy machine must not make a command fail, because these programs repeat none.
 
 
-@pytest.fixture(scope="module", params=["yes", "no"], ids=["own database", "cluster-enabled no"])
+@pytest.fixture(
+    scope="module",
+    params=[
+        pytest.param("yes", id="own database"),
+        pytest.param("no", id="cluster-enabled no", marks=pytest.mark.release),
+    ],
+)
 def nodes(request, tmp_path_factory):
     directives = ["--cluster-enabled", request.param, *PATIENT]
     with running_cluster(tmp_path_factory.mktemp("libraries"), count=5, directives=directives) as cluster:

@@ -36,6 +36,7 @@ def leading_to_cycles(garbage):
     return left.values()
 
 
+@pytest.mark.release_cases
 @pytest.mark.usefixtures("earlier_objects")
 @pytest.mark.parametrize("seed", [2, 3])
 def test_nothing_that_a_node_drops_needs_the_collector(monkeypatch, seed):

@@ -76,6 +76,7 @@ def test_a_longer_expiry_of_the_other_side_survives(nodes, quorum):
     assert scene.ask(others[0], "STTL s MEMBERS 1 m") == [[-1]]
 
 
+@pytest.mark.release_cases
 @pytest.mark.parametrize("limit", [{"max-dead-keys-size": "100kb"}, {"maxmemory": "1mb"}], ids=str)
 def test_members_that_wait_cost_neither_memory_nor_reads(limit):
     scene = Scene(nodes=2, directives=UNSAFE | {"read-quorum": "1"} | limit)

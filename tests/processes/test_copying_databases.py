@@ -34,6 +34,7 @@ def saved_in(path):
     return {number: sorted(keys) for number, keys in found.items()}
 
 
+@pytest.mark.release_cases
 @pytest.mark.parametrize("is_cluster", ["yes", "no"])
 def test_databases_are_saved_restored_and_copied(is_cluster, tmp_path, capsys):
     """Each node holds only some of the databases, and lists only a part of a distributed one."""

@@ -39,9 +39,17 @@ def way(request: pytest.FixtureRequest, theirs: Server, ours: Server) -> Way:
     return Way(request.param, theirs=theirs, ours=ours)
 
 
-@BOTH_WAYS
-@pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.parametrize(
+    ("program", "way"),
+    [
+        pytest.param(*program.values, way, marks=[*program.marks, *([] if way == usual else [pytest.mark.release])])
+        for program, usual in zip(PROGRAMS, ("import", "export", "import"), strict=True)
+        for way in ("import", "export")
+    ],
+    indirect=["way"],
+)
 def test_all_changes_arrive_also_those_that_the_source_does_not_name(way: Way) -> None:
+    """CI runs one direction with each server."""
     fill(way.source[0])
     way.source.run("XADD s 1-1 f v", "XADD s 2-1 f v", "XADD s 3-1 f v", "XGROUP CREATE s g 0", "XGROUP CREATE s old 0")
     way.source.run(
@@ -167,7 +175,6 @@ def test_falling_behind_is_announced(way: Way) -> None:
         process.wait_for("falling behind", "caught up")
 
 
-@BOTH_WAYS
 def test_all_keys_are_compared_again_when_names_are_missing(way: Way) -> None:
     way.source.run("MSET a 1 b 2 c 3", "MOVE c 1")
     many = " ".join(f"many{number} 1" for number in range(51))
@@ -371,6 +378,7 @@ def test_respkv_is_not_followed(cluster: Cluster, theirs: Server, capsys: pytest
 # --- Redis Cluster
 
 
+@pytest.mark.release_cases
 @pytest.mark.parametrize("program", PROGRAMS[::2])
 def test_a_cluster_is_followed_through_a_migration_and_a_failover(shards: list[Server], ours: Server) -> None:
     first, second, replica = shards

@@ -146,6 +146,7 @@ def test_what_respkv_cannot_hold_is_named_and_the_rest_is_copied(
     assert ours.fcall("hello", 0) == b"hi"
 
 
+@pytest.mark.release_cases
 @pytest.mark.parametrize("program", [REDIS, VALKEY])
 def test_they_start_from_a_backup(cluster: Cluster, ours: Any, program: str, tmp_path: Path) -> None:
     fill_with_streams(ours)

@@ -60,9 +60,8 @@ def node(tmp_path):
         yield node
 
 
-@pytest.mark.parametrize(
-    ("maxmemory", "has_summary"), [pytest.param("0", False, marks=pytest.mark.release), ("5mb", False), ("0", True)]
-)
+@pytest.mark.release_cases
+@pytest.mark.parametrize(("maxmemory", "has_summary"), [("5mb", False), ("0", False), ("0", True)])
 def test_a_node_serves_before_it_has_counted_its_keys_and_never_seems_empty(node, maxmemory, has_summary):
     if not has_summary:
         (node.folder / SUMMARY_NAME).unlink()

@@ -67,6 +67,7 @@ def open_files_of(node):
     return [str(each.resolve()) for each in Path(f"/proc/{node.pid}/fd").iterdir()]
 
 
+@pytest.mark.release_cases
 @pytest.mark.parametrize(
     "server",
     [

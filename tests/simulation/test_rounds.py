@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from itertools import pairwise
 
 import pytest
 
@@ -24,8 +25,8 @@ ROUNDS = {
     "--overload": 8,
 }
 """The options of each kind, and how many of its seeds are played. `test_linearizable_seeds.py` has those seeds."""
-SEEDS_IN_A_TEST = 6
-"""Starting the tool costs as much as a seed. CI runs the first test of each kind, and the stage `release` the rest."""
+SEEDS_IN_CI, SEEDS_IN_A_TEST = 3, 6
+"""CI plays the first seeds of each kind, and the stage `release` the rest. Starting the tool costs one seed's time."""
 FIRST_SEED = 201
 """Other tests play the lower ones."""
 
@@ -42,15 +43,14 @@ def play_seeds(options):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("kind", "first"),
+    ("kind", "first", "end"),
     [
-        pytest.param(kind, FIRST_SEED + done, marks=[pytest.mark.release] if done else [])
+        pytest.param(kind, FIRST_SEED + start, FIRST_SEED + stop, marks=[pytest.mark.release] if start else [])
         for kind, count in ROUNDS.items()
-        for done in range(0, count, SEEDS_IN_A_TEST)
+        for start, stop in pairwise([0, *range(SEEDS_IN_CI, count, SEEDS_IN_A_TEST), count])
     ],
 )
-def test_seeds(kind, first):
-    end = min(first + SEEDS_IN_A_TEST, FIRST_SEED + ROUNDS[kind])
+def test_seeds(kind, first, end):
     assert len(play_seeds(f"--seeds {first}:{end} {kind}")) == end - first
 
 

@@ -120,9 +120,10 @@ def test_only_nodes_that_read_its_format_join_a_cluster(tmp_path, release):
         assert (read_format(new.folder), old.ring().epoch, len(first.ring().members)) == (formats.NEWEST, 0, 2)
 
 
+@pytest.mark.release_cases
 @pytest.mark.parametrize(
     ("commit", "number"),
-    [(FORMAT_2, 3), (FORMAT_3, 4), (FORMAT_4, 5), (FORMAT_5, 6), (FORMAT_6, 7), (FORMAT_7, 8), (RELEASE_0_8, 9)],
+    [(RELEASE_0_8, 9), (FORMAT_7, 8), (FORMAT_6, 7), (FORMAT_5, 6), (FORMAT_4, 5), (FORMAT_3, 4), (FORMAT_2, 3)],
 )
 def test_a_mark_alone_keeps_the_earlier_release_out(tmp_path, release, commit, number):
     """The switch may be decided while a marked node is down."""

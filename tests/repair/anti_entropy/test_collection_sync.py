@@ -142,6 +142,7 @@ class Replica:
 
 
 @pytest.mark.slow
+@pytest.mark.release_cases
 @pytest.mark.parametrize("start", range(0, 240, 40))
 def test_both_have_what_either_had(start: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 4)
