@@ -21,6 +21,11 @@ from tools.selection import GUARDS_FILE, ROOT
 RECORDING = ROOT / "build" / "guards"
 LEFT_OUT = ["tests/simulation/test_rounds.py", "tests/processes/test_installation.py"]
 """They take minutes. The first runs most lines without aiming at any, and the second runs a copy of the sources."""
+ALWAYS = {
+    "commands/hashes": "commands/transcripts",
+    "node/clients/session": "engine/ordering node/endings node/gaps node/mixes node/pipeline_order",
+}
+"""Test files that notice mistakes in lines which many others only run. They are added to the measured ones."""
 REPEAT_WORTH = 2 / 3
 """What a line is still worth after a chosen file runs it. A test can run a line without noticing a mistake in it."""
 FILES_MAX = 12
@@ -79,8 +84,11 @@ def _short(path: str) -> str:
 
 def write_table() -> None:
     costs_s = read_costs_s()
-    chosen = {source: choose(lines, costs_s) for source, lines in sorted(read_recording().items())}
-    GUARDS_FILE.write_text("".join(f"{_short(each)}: {' '.join(map(_short, chosen[each]))}\n" for each in chosen))
+    rows = []
+    for source, lines in sorted(read_recording().items()):
+        tests = {*map(_short, choose(lines, costs_s)), *ALWAYS.get(_short(source), "").split()}
+        rows.append(f"{_short(source)}: {' '.join(sorted(tests))}\n")
+    GUARDS_FILE.write_text("".join(rows))
 
 
 def main() -> int | str:
