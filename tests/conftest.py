@@ -250,6 +250,14 @@ def stock_newer(request: pytest.FixtureRequest) -> Path:
     return request.getfixturevalue(request.param)
 
 
+@pytest.fixture(scope="module")
+def no_wait_for_sync() -> Iterator[None]:
+    """Spare each import the two seconds that it waits for a target without WAITAOF, such as Debian's Redis 7.0."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("respkv.cli.copy_commands.SYNC_INTERVAL_S", 0)
+        yield
+
+
 @pytest.fixture
 def earlier_objects():
     """Keep everything alive that earlier tests have left, so that a test of the collector sees only its own garbage."""

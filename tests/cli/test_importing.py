@@ -6,6 +6,7 @@ See `processes` for a cluster of respkv.
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -14,6 +15,7 @@ from typing import Any
 import pytest
 import redis
 
+from respkv.cli import copy_commands
 from respkv.cli.backup import run_backup
 from respkv.cli.importing import run_import
 from respkv.cli.restoring import run_restore
@@ -27,7 +29,7 @@ from tests.support.sample_data import EXPIRY_MS, fill
 from tests.support.stock import StockConnection, stock_server
 from tools.cluster.harness import free_ports, wait_until
 
-pytestmark = pytest.mark.stock("redis-server")
+pytestmark = [pytest.mark.stock("redis-server"), pytest.mark.usefixtures("no_wait_for_sync")]
 
 HOST = "127.0.0.1"
 
@@ -164,6 +166,20 @@ def test_a_unix_socket_is_a_source(servers: list[Any], target: Any) -> None:
             == 0
         )
         assert int(target.get("a")) == address_of(source).port
+
+
+@pytest.mark.stock("redis-8")
+@pytest.mark.slow
+def test_a_target_without_waitaof_gets_time_to_sync(servers, tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(copy_commands, "SYNC_INTERVAL_S", 0.25)
+    servers[0].flushall()
+    servers[0].set("a", 1)
+    (port,) = free_ports(1)
+    with stock_server(tmp_path, "--port", str(port), "--rename-command", "WAITAOF", "", program="redis-8"):
+        started = time.monotonic()
+        assert respkv("import", f"redis://{HOST}:{address_of(servers[0]).port}", "-p", port) == 0
+        assert time.monotonic() - started >= 0.5
+    assert "without WAITAOF" in capsys.readouterr().err
 
 
 @pytest.mark.stock("openssl")

@@ -15,6 +15,8 @@ from tests.support.command_line import respkv
 from tests.support.stock import stock_server
 from tools.cluster.harness import HOST, free_ports, wait_until
 
+pytestmark = pytest.mark.usefixtures("no_wait_for_sync")
+
 KEYS = [b"{a}1", b"{a}2", b"{a}3"]
 SLOT = key_slot(b"a")
 

@@ -23,6 +23,8 @@ from tests.support.full_source import assert_unharmed, change_large_keys, fill_w
 from tests.support.stock import stock_server
 from tools.cluster.harness import HOST, free_ports
 
+pytestmark = pytest.mark.usefixtures("no_wait_for_sync")
+
 PROGRAMS = [pytest.param(name, marks=pytest.mark.stock(name)) for name in ("redis-server", "redis-8", "valkey-9")]
 
 

@@ -171,6 +171,7 @@ def test_the_padding_of_dragonfly_is_ignored_whatever_it_holds(header, leftovers
         assert keys_in(padded(long, leftovers)) == [b"long", b"end", b"", b"last"]
 
 
+@pytest.mark.slow
 def test_a_file_of_dragonfly_that_is_cut_short_is_refused():
     whole = file_of(DRAGONFLY, *TRICKY)
     assert [size for size in range(len(whole)) if keys_in(whole[:size]) is not None] == []

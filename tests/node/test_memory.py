@@ -35,7 +35,7 @@ def dirty_names(store: Store) -> list[bytes]:
     return [key for partition in range(store.layout.count) for key in store.dirty.all_listed(partition)]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("removal", "maxmemory"),
     [("DEL {}", "0"), ("PEXPIRE {} 1", "0"), ("DEL {}", "8gb"), ("FLUSHALL", "0"), ("FLUSHDB", "0")],
