@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 import hiredis
 
+from respkv import formats
 from respkv.databases import database_of, is_sharded, is_single_leader
 from respkv.resp.writer import bulks
 from respkv.simulation.features import Feature
@@ -59,7 +60,7 @@ class Connection:
         self.prefix = world.scenario.prefix(0)
         """The key prefix of the database in which the next command runs."""
         self.has_databases = False
-        """Whether the node has accepted a SELECT, so that the next ones cannot fail."""
+        """Whether a SELECT has succeeded in a format with databases, so that the next ones cannot fail."""
         self.uses_scripts = Feature.LONG_SCRIPTS in world.scenario.features
         """Whether it sends some commands inside scripts."""
         self.waiting: deque[Request] = deque()
@@ -285,8 +286,11 @@ class Client:
         if request.outcome is not Outcome.DONE and connection.has_databases:
             self._world.trace.problems.append(f"a SELECT failed after another one had succeeded: {request}")
         elif request.outcome is Outcome.DONE and not connection.has_databases:
-            connection.has_databases = True
-            connection.prefix = self._world.scenario.prefix(int(request.words[1]))
+            # A node without a ring accepts any SELECT. It may then learn of a format that has only database 0.
+            scenario, node = self._world.scenario, connection.process.node
+            in_use = node.cluster.ring.format if node is not None and node.cluster.is_bootstrapped else 0
+            connection.has_databases = formats.DATABASES.is_in(max(in_use, scenario.first_format))
+            connection.prefix = scenario.prefix(int(request.words[1]))
 
     def _on_closed(self) -> None:
         self.connection = None

@@ -313,3 +313,20 @@ def test_a_hold_refuses_commands_and_marks_nothing_until_it_is_lifted(monkeypatc
     assert scene.ask(2, "CONFIG SET hold-format no") == [b"OK"]
     scene.run(0.1)
     assert scene.ask(0, "JSON.SET d $ 1") == [b"OK"]
+
+
+@pytest.mark.slow
+def test_a_select_before_the_ring_is_known_writes_nothing_into_an_old_format():
+    scene = Scene(first_format=3, nodes=4, newcomers=1, directives={"hold-format": "yes"})
+    scene.cut(*both_ways(3, 0, 1, 2))
+    scene.process(3).start()
+    scene.run(1.0)
+    staying, returning = scene.send(3, "SELECT 8", "SET k v"), scene.send(3, "SELECT 8", "SELECT 0")
+    scene.run(0.1)
+    assert (staying.replies[0], returning.replies) == (b"OK", [b"OK", b"OK"])
+    scene.mend(*both_ways(3, 0, 1, 2))
+    scene.wait_until(lambda: scene.node(3).cluster.is_bootstrapped)
+    scene.run(1.0)
+    assert not staying.is_open
+    assert b"OK" not in staying.replies[1:]
+    assert "needs format 4" in str(returning.ask([b"SELECT", b"8"]))

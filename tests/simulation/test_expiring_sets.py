@@ -129,3 +129,29 @@ def test_a_deadline_that_waits_for_its_member_does_not_keep_later_members_betwee
     scene.run(3)
     scene.ask(0, "SADDEX k PX 3000 MEMBERS 1 later")
     scene.wait_until(lambda: scene.node(0).executor.keyspace.statistics.expired_fields_total == 1, within_s=15)
+
+
+@pytest.mark.slow
+def test_a_moved_member_stays_in_both_sets_if_the_next_leader_of_the_source_lacks_it() -> None:
+    lax = {"read-quorum": "one", "write-quorum": "one", "anti-entropy-interval": "0", "max-hints-size": "1"}
+    scene = Scene(nodes=3, directives=lax)
+    source, target = scene.key_of(primary=0), scene.key_of(primary=1)
+    for index in 1, 2:
+        scene.process(index).kill()
+    scene.run(4)
+    assert scene.ask(0, f"SADDEX {source} PXAT {EARLY_MS} MEMBERS 1 m") == [1]
+    for index in 1, 2:
+        scene.process(index).start()
+    scene.run(30)
+    scene.cut((2, 1))  # The move has found the member, and waits for the leader of the target.
+    mover = scene.send(2, f"SMOVE {source} {target} m")
+    scene.run(0.05)
+    scene.process(0).kill()
+    scene.run(0.1)
+    scene.mend((2, 1))
+    scene.run(4)
+    assert mover.replies == [1]
+    scene.process(0).start()
+    scene.run(30)
+    reads = [f"SPEXPIRETIME {key} MEMBERS 1 m" for key in (source, target)]
+    assert scene.ask(0, "RESPKV QUORUM R all", *reads) == [b"OK", [EARLY_MS], [EARLY_MS]]

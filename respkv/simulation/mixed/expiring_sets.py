@@ -136,7 +136,9 @@ class ExpiringSets(Programs):
             yield "SPEXPIRETIME %stored MEMBERS 1 common", allowed, done["intersect"]
         if replies.get("move") == 1:
             yield "SPEXPIRETIME %target MEMBERS 1 moved", [EARLY_MS], done["move"]
-            yield "SPEXPIRETIME %left MEMBERS 1 moved", [GONE], done["move"]
+            # If the source gets a new leader that lacks the member, the move removes nothing.
+            allowed = [GONE] if is_fresh(self.world, done["move"]) else [GONE, EARLY_MS]
+            yield "SPEXPIRETIME %left MEMBERS 1 moved", allowed, done["move"]
         if written := done.get("set") or done.get("hash"):
             if self.read_at_rest(0, [played.words("TYPE %both")]) == [b"set"]:
                 yield "SPEXPIRETIME %both MEMBERS 1 name", [EARLY_MS], written
