@@ -178,6 +178,16 @@ def test_a_value_that_the_files_have_since_replaced_needs_the_majority(tmp_path)
 
 
 @pytest.mark.slow
+def test_a_replaced_line_of_the_founder_needs_the_majority_on_a_member_that_never_had_it(tmp_path):
+    members = Members(tmp_path, "user app on >first")
+    del members.processes[2].files[LAST_START_FILE]
+    members.start(2, "")
+    members.start(1, "user app on >second")
+    assert "That edit waits until 2 of the 3 members have started with it" in members.start(2, "user app on >first")
+    assert members.accepted("app", "first second") == ["second"] * 3
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("--restore-users", "yes")])
 def test_a_start_adds_no_rules_about_databases_that_other_nodes_would_not_know(tmp_path, options):
     members = Members(tmp_path, "user app on >p +@all", format_in_use=formats.DATABASE_RULES.format - 1)
