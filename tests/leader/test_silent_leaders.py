@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from respkv.databases import prefix_for, stored
 from tests.simulation.scene import Scene, both_ways
 
 
@@ -99,3 +100,17 @@ def test_a_command_is_answered_within_three_timeouts_if_the_next_leader_is_silen
     scene.wait_until(lambda: not client.waiting, step_s=0.01)
     assert str(client.replies[0]).startswith("TIMEOUT")
     assert schedule.now - sent_at < 3.5
+
+
+@pytest.mark.slow
+def test_a_pipelined_mget_of_a_single_leader_database_is_answered_within_five_timeouts() -> None:
+    """To keep the order of the pipeline, it runs on the leader."""
+    scene = Scene(nodes=3, directives={"request-timeout": "300"})
+    key = stored(prefix_for(1, is_distributed=True), b"k")
+    leader = next(each for each in scene.world.processes if each.me == scene.node(0).executor.leader_of(key))
+    other = (leader.index + 1) % 3
+    assert scene.ask(other, "SELECT 1", "SET k v") == [b"OK", b"OK"]
+    leader.stop(60.0)
+    replies, seconds = scene.timed(other, "MGET k j", "INCR n")
+    assert replies[0] == [b"v", None]
+    assert 0.3 < seconds < 1.5

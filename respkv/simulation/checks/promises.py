@@ -21,7 +21,7 @@ from respkv.cluster.ring_paxos import ANSWER_S_MAX
 from respkv.cluster.state import FLUSH_LEAD_MS, SAVE_S
 from respkv.cluster.upgrades import UNUSED_MARK_S
 from respkv.coordinator.restamping import SLOW_S
-from respkv.databases import is_linearizable, prefix_of
+from respkv.databases import is_linearizable, is_single_leader, prefix_of
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.engine.forwarding import PASSED_ON_TIMEOUTS
@@ -446,7 +446,8 @@ def patience_s(world: World) -> float:
 def _may_be_repeated(request: Request) -> bool:
     """Return whether it is a read that runs on the leader of its key."""
     command = find_forwarded(request.words)
-    return command is not None and not command.is_write and request.words[0] not in {b"GET", b"MGET"}
+    is_quorum_read = request.words[0] in {b"GET", b"MGET"} and not is_single_leader(request.prefix)
+    return command is not None and not command.is_write and not is_quorum_read
 
 
 def check_patience(world: World) -> Iterator[str]:
