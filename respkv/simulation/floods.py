@@ -18,6 +18,7 @@ Further clients end their connections in the middle of a pipeline (see `endings`
 from __future__ import annotations
 
 import itertools
+import math
 import random
 from collections.abc import Iterator
 from dataclasses import replace
@@ -244,8 +245,8 @@ class Flooding(Programs):
             return
         waits = sorted(request.replied - request.invoked for request in requests)
         batch_s = self.overload.leader_s * 16 * len(self.world.processes)
-        if (wait_s := waits[len(waits) * 9 // 10]) > QUIET_S + batch_s:
-            yield f"a tenth of the commands of a quiet client took {wait_s:.2f} s or more: {requests[0]}"
+        if (wait_s := waits[math.ceil(len(waits) * 9 / 10) - 1]) > QUIET_S + batch_s:
+            yield f"over a tenth of the commands of a quiet client took {wait_s:.2f} s or more: {requests[0]}"
 
 
 def _has_waited(process: Process, reader: Reader, *, at_least_s: float) -> bool:
