@@ -24,7 +24,7 @@ from respkv.resp.glob import PATTERN_BYTES_MAX
 TERMINAL: Final = Reporter(say=say, complain=complain, progress_bar=progress_bar)
 SYNC_ATTEMPTS: Final = 10
 SYNC_TIMEOUT_MS: Final = 1000
-SYNC_INTERVAL_S: Final = 1.0
+SYNC_INTERVAL_S = 1.0
 """That of `appendfsync everysec`, the default."""
 
 IntoOption = Annotated[

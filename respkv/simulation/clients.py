@@ -288,8 +288,8 @@ class Client:
         elif request.outcome is Outcome.DONE and not connection.has_databases:
             # A node without a ring accepts any SELECT. It may then learn of a format that has only database 0.
             scenario, node = self._world.scenario, connection.process.node
-            in_use = node.cluster.ring.format if node is not None and node.cluster.is_bootstrapped else 0
-            connection.has_databases = formats.DATABASES.is_in(max(in_use, scenario.first_format))
+            has_switched = node is not None and bool(node.cluster.ring.single_leader_count)
+            connection.has_databases = has_switched or formats.DATABASES.is_in(scenario.first_format)
             connection.prefix = scenario.prefix(int(request.words[1]))
 
     def _on_closed(self) -> None:
