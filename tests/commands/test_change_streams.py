@@ -117,6 +117,7 @@ def test_flushes_cause_a_rescan_or_end_the_groups() -> None:
     )
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("rules", "is_allowed"),
     [

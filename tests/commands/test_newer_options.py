@@ -90,6 +90,7 @@ def test_increx_has_the_events_of_what_it_has_done() -> None:
     assert events == b"incrby expire incrby incrbyfloat persist incrby del"
 
 
+@pytest.mark.slow
 def test_what_an_earlier_leader_lacks_is_refused_until_all_nodes_are_upgraded() -> None:
     world = World(3)
     world.nodes[2].membership.publish(published.RELEASE, "0.10.0")

@@ -35,6 +35,7 @@ def check(reply: object, *, has_changed: bool) -> None:
     assert str(reply) == (IN_PART + overload if has_changed else f"{overload}; nothing was done")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("command", ["FLUSHDB", "FLUSHALL"])
 @pytest.mark.parametrize("pieces_count", [0, 1])
 def test_a_flush_of_a_linearizable_database(command, pieces_count, monkeypatch):
@@ -109,6 +110,7 @@ def test_a_command_with_a_part_for_each_leader(command, step, parts_count, monke
     check(scene.ask(2, command.format(a=a, b=b))[0], has_changed=parts_count > 0)
 
 
+@pytest.mark.slow
 def test_config_set_that_has_changed_a_consistency(monkeypatch):
     scene = Scene(nodes=3)
     monkeypatch.setattr(shared_config, "RULES_MAX", 0)

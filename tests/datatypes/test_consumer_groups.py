@@ -185,6 +185,7 @@ def test_a_group_that_searches_only_among_new_entries_gets_all(monkeypatch: pyte
         assert readers > 1 or set(regions.delivered.values()) == {1}, seed
 
 
+@pytest.mark.slow
 def test_a_late_entry_does_not_make_a_group_search_the_whole_stream(monkeypatch: pytest.MonkeyPatch) -> None:
     regions = Regions()
     for _ in range(2000):

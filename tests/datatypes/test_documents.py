@@ -235,6 +235,7 @@ def check(steps: str, changed: dict[str, Any]) -> None:
     assert play(steps, in_scripts=True) == expected
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("steps", "changed"),
     [

@@ -428,6 +428,7 @@ def test_a_key_that_has_expired_begins_anew(name: str) -> None:
     assert open_record(peer.whole()[1]).count() == open_record(fresh.whole()[1]).count()
 
 
+@pytest.mark.slow_cases
 @EACH
 @pytest.mark.parametrize("script", ["add", "add, expire", "expire", "delete, add", "delete"])
 def test_a_patch_repeats_what_a_script_has_done_to_a_copy(name: str, script: str) -> None:

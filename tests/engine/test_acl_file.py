@@ -104,6 +104,7 @@ def test_all_bad_lines_are_named_with_their_reason() -> None:
         assert reason in line
 
 
+@pytest.mark.slow
 def test_scripts_on_other_nodes_follow_such_rules() -> None:
     world = World(3)
     play(world, "0 ACL SETUSER alice on nopass ~* +@all -replicaof -incr +incr|a -> OK")

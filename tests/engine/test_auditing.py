@@ -160,6 +160,7 @@ def test_a_renamed_command_has_its_true_name():
     assert commands(scene) == ["FLUSHDB"] * 2
 
 
+@pytest.mark.slow
 def test_logins_and_failures_are_merged_and_limited():
     scene = audited()
     client = connect(scene)
@@ -208,6 +209,7 @@ def test_a_flush_in_a_script_has_one_line_with_its_user_however_often_the_script
                 assert taken(scene, "user", "address", "db", "command") == [(user, "script", 1, ["FLUSHDB"])], lines
 
 
+@pytest.mark.slow
 def test_status_warns_of_nodes_without_the_directive_and_of_gaps():
     scene = audited(3)
 

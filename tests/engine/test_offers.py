@@ -187,6 +187,7 @@ def contents(queues: Queues, *keys: str) -> bytes:
     return queues.producer.ask(*[f"LRANGE {key} 0 -1" for key in keys])
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     "wait", ["BRPOP {high} 0", "BLMOVE {high} {{{high}}} RIGHT LEFT 0", "BLMOVE {high} {low} RIGHT LEFT 0"]
 )
@@ -206,6 +207,7 @@ def test_a_client_that_is_unblocked_while_its_offer_travels_takes_nothing(wait: 
     queues.assert_at_rest()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("wait", ["BRPOP {high} 1", "BLMOVE {high} {{{high}}} RIGHT LEFT 1"])
 @pytest.mark.parametrize("move", ["LMOVE {high} {middle} RIGHT LEFT", "RENAME {high} {middle}"])
 def test_a_take_whose_offer_has_ended_gets_no_element_that_is_being_moved(wait: str, move: str) -> None:
@@ -222,6 +224,7 @@ def test_a_take_whose_offer_has_ended_gets_no_element_that_is_being_moved(wait: 
     queues.assert_at_rest()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("wait", ["BRPOP {high} 0", "BLMOVE {high} {{{high}}} RIGHT LEFT 0"])
 def test_a_take_whose_offer_has_ended_does_not_time_out_behind_a_reservation(wait: str) -> None:
     """After a timeout, its node would deliver the offered element, which another client has popped."""

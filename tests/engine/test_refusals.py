@@ -62,6 +62,7 @@ def state(client) -> list[object]:
 UNTOUCHED = [[b"a", b"b"], 300, None]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.sources
 def test_full_memory_refuses_all_or_nothing_and_lets_clients_free_it(way):
@@ -95,6 +96,7 @@ def test_full_memory_refuses_all_plain_writes_of_a_transaction():
     assert state(client) == UNTOUCHED
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize(
     ("line", "reason"),
@@ -113,6 +115,7 @@ def test_a_limit_undoes_what_was_written_before(way, line, reason):
     assert state(client) == UNTOUCHED
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("way", WAYS)
 def test_a_format_that_is_not_in_use_undoes_what_was_written_before(way, monkeypatch):
     world = with_slow_scripts(1)
@@ -125,6 +128,7 @@ def test_a_format_that_is_not_in_use_undoes_what_was_written_before(way, monkeyp
     assert state(client) == [[b"a", b"b"], 0, None]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("line", ["INCR {k}large", "SETRANGE {k}other 536870912 x"])
 def test_an_error_that_redis_has_too_leaves_the_other_writes(way, line):
@@ -178,6 +182,7 @@ def test_a_script_does_not_escape_the_limit_of_its_database_by_taking_long():
     assert state(client) == [[b"a"], 301, None]
 
 
+@pytest.mark.slow
 @pytest.mark.sources
 def test_a_long_script_trims_a_large_stream_while_memory_is_full():
     world = with_slow_scripts(1)

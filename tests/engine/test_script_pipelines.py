@@ -230,6 +230,7 @@ def test_the_events_of_scripts_keep_their_order(database: int) -> None:
     assert [message[-1] for message in decoded(listener.take())] == names
 
 
+@pytest.mark.slow
 def test_the_leader_stops_after_long_replies() -> None:
     world = World(3, delay_s=(HOP_S, HOP_S))
     client = client_of(world, 0, is_at_leader=False)

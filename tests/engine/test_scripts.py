@@ -494,6 +494,7 @@ def test_a_transaction_gets_the_text_of_its_functions_first() -> None:
     assert decoded(client.ask("MULTI", "INCR a", "FCALL f 1 a", "EXEC"))[-1] == [1, 2]
 
 
+@pytest.mark.slow
 def test_functions_can_be_copied_from_and_to_redis(tmp_path: Path) -> None:
     texts = [
         b"#!lua name=%b\nredis.register_function('%b', function() return '%b' end)" % (name, name, name * 100)

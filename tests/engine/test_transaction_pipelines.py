@@ -122,6 +122,7 @@ def test_all_else_waits_for_transactions(lines: list[str]) -> None:
     assert len(split_replies(client.replies(6 + len(lines)))) == 6 + len(lines)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["SET other 1", "GET b", "INCR other", "WATCH other", "BLPOP other 0.05"])
 def test_transactions_wait_for_all_else(line: str) -> None:
     client = cluster().connect(0)
@@ -218,6 +219,7 @@ def test_transactions_keep_their_order_behind_a_long_script() -> None:
     assert [reply for reply in decoded(replies) if isinstance(reply, list)] == [[2, 1], [2]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("database", "tag"), [(1, ""), (0, "{t}")])
 @pytest.mark.parametrize("write", ["SET {} 1", "INCR {}"])
 @pytest.mark.parametrize("node", range(3))
@@ -240,6 +242,7 @@ def test_no_transaction_overtakes_one_that_waits_for_a_long_script(
     assert reader("GET", last) == b"1"
 
 
+@pytest.mark.slow
 def test_a_full_database_refuses_only_the_transactions_that_add() -> None:
     world = cluster(db1_maxmemory="1mb", db1_maxmemory_policy="noeviction")
     client = connect(world, 1)
@@ -317,6 +320,7 @@ def play(seed: int, nodes: int, directives: dict[str, Any], greeting: str) -> li
     return [*seen, *events, *sorted((counts() - before).items(), key=str)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(len(SETUPS)))
 def test_the_quick_way_gives_what_the_general_path_gives(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     taken = play(seed, *SETUPS[seed])

@@ -243,6 +243,7 @@ class Holding:
         return not any(node.executor.reservations.reserved for node in self.world.nodes)
 
 
+@pytest.mark.slow
 def test_the_place_is_free_at_once_after_the_process_of_its_holder_has_ended() -> None:
     holding = Holding()
     holding.client.post("EXEC")

@@ -109,6 +109,7 @@ def test_a_leader_that_is_behind_does_not_list_its_own_copy(monkeypatch):
     assert call(client, "KEYS", "c:1") == [b"c:1"]
 
 
+@pytest.mark.slow
 def test_the_distributed_database_names_the_remedy():
     client = World(3).connect()
     for words in (["KEYS", "*"], ["SCAN", 0], ["DBSIZE"], ["RANDOMKEY"], ["FLUSHDB"], ["SORT", "a", "BY", "w*"]):
@@ -180,6 +181,7 @@ def test_sort_reads_further_keys_of_its_database_from_disk(way):
     assert reply == [b"100", b"30", b"4"]
 
 
+@pytest.mark.slow
 def test_patterns_and_shard_channels_lead_to_no_other_database():
     world = World(3)
     connect(world)("SET", "secret", "one")

@@ -9,6 +9,7 @@ from respkv.leader.runner import RUN_BYTES_MAX
 from tests.support.harness import World, split_replies
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("node", [0, 1, 2])
 def test_each_call_has_its_reply(node: int) -> None:
     world = World(3)
@@ -44,6 +45,7 @@ def test_each_call_fails_if_there_is_no_quorum() -> None:
     assert [each[:1] for each in replies] == [b"-"] * 3
 
 
+@pytest.mark.slow
 def test_each_call_fails_if_the_leader_is_gone() -> None:
     world = World(3, sloppy_quorum="no")
     leader = world.leader_of(b"k")

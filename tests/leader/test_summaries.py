@@ -153,6 +153,7 @@ def test_a_key_that_a_long_script_has_reserved_is_not_used() -> None:
     assert lab.get("{q}n") == b"1"
 
 
+@pytest.mark.slow
 def test_summaries_are_compared_only_while_scripts_need_them(monkeypatch: pytest.MonkeyPatch) -> None:
     lab, compared = Lab(World(3)), []
 

@@ -148,6 +148,7 @@ def test_only_a_local_client_can_reset_a_user_on_a_minority() -> None:
     assert remote.call(line) == [b"OK"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("is_older", "reply", "password"), [(True, "OK", "new"), (False, "NOQUORUM", "old")])
 def test_of_two_nodes_the_older_one_is_the_majority(*, is_older: bool, reply: str, password: str) -> None:
     scene = with_app(nodes=2)

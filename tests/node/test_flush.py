@@ -164,6 +164,7 @@ def test_a_flush_sweeps_only_the_partitions_that_are_in_use() -> None:
     assert list(node.store.unswept) == [node.store.partition(b"k")]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("options", [(), ("MATCH", "key:*")])
 @pytest.mark.parametrize("database", [0, 1])
 def test_tombstones_do_not_count_towards_a_page_of_scan(database: int, options: tuple[str, ...]) -> None:

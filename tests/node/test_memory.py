@@ -15,6 +15,7 @@ LONG_NAMES = [f"{number:0100000}" for number in range(100)]
 """Few keys, whose names take 10 MB."""
 
 
+@pytest.mark.slow
 def test_log_that_a_node_starts_with_counts_towards_the_next_freeze() -> None:
     scene = Scene(nodes=1, memtable_bytes=MEMTABLE_BYTES)
     process = scene.process(0)
@@ -71,6 +72,7 @@ def test_names_that_take_little_of_the_memory_cause_no_freeze(removed_count: int
     assert len(dirty_names(store)) >= removed_count
 
 
+@pytest.mark.slow
 def test_names_wait_for_a_freeze_while_more_tombstones_are_about_to_be_purged(monkeypatch) -> None:
     monkeypatch.setattr(persistence, "REMOVED_BYTES_MIN", 1000)
     scene = Scene(nodes=1, directives={"tombstone-grace": "30"}, memtable_bytes=256 << 20)

@@ -255,6 +255,7 @@ def test_full_disk_is_sent_deletions_at_once() -> None:
             assert len(held) == 1
 
 
+@pytest.mark.slow
 def test_a_full_disk_gets_rid_of_the_log_of_writes_that_were_in_flight() -> None:
     """The first freeze has to log them again."""
     world = World(3)

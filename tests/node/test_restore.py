@@ -225,6 +225,7 @@ def test_a_log_that_exceeds_memory_gives_the_same_records_also_after_a_crash(cha
         assert all(each.owed()[owner] >= owed for owner, owed in expected.owed().items())
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("is_in_log", [True, False], ids=["long values", "deletions of long rows"])
 def test_a_replay_stays_within_memory(is_in_log, monkeypatch):
     keys, value, sizes, put = [b"k%d" % number for number in range(300)], bytes(10_000), [], Store._put

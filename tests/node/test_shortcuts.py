@@ -91,6 +91,7 @@ def test_a_feature_leaves_the_shortcuts_open_for_commands_that_do_not_use_it(
     assert alone == [], "calls on one key still run as one job"
 
 
+@pytest.mark.slow
 def test_writes_of_other_keys_do_not_visit_the_tracking_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(3)
     writer = world.connect(1)

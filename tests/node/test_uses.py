@@ -85,6 +85,7 @@ def test_reads_in_another_region_count_where_keys_are_evicted():
     assert max(scene.ask(index, "OBJECT FREQ k")[0] for index in (0, 1)) == AT_FIRST + 4
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("key", ["k", "hash"])
 def test_restore_sets_the_frequency_or_the_idle_time_until_the_next_use(key):
     world, client = connect(1)

@@ -67,6 +67,7 @@ def check_shares(ring: Ring, *, within: float, count: int = 3) -> None:
         assert owned[place] == pytest.approx(share / count, rel=0.03)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("zones", [*("a" * count for count in range(1, 10)), "aabc", "aaaabb", "aaabbc", "abc" * 3])
 def test_a_first_ring_has_few_runs_and_is_even(zones: str) -> None:
     ring = founded(members(zones))

@@ -13,7 +13,7 @@ import redis
 from tests.support.stock import stock_server
 from tools.cluster.harness import Cluster, free_ports
 
-pytestmark = [pytest.mark.cluster, pytest.mark.stock("redis-server")]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.stock("redis-server")]
 
 
 def test_keys_are_copied_from_a_server_with_a_password(cluster: Cluster, tmp_path: Path) -> None:

@@ -72,6 +72,7 @@ def test_the_end_of_a_key_does_not_remove_the_expiry_of_its_next_life() -> None:
         assert scene.ask(index, "GET n", "TTL n", "SCARD s", "TTL s") == [b"2", 98, 2, 98]
 
 
+@pytest.mark.slow
 def test_a_new_window_does_not_count_what_another_region_added_to_the_last() -> None:
     scene = Scene(regions="eu us")
     scene.ask(0, "INCR n", "PEXPIRE n 500")

@@ -63,6 +63,7 @@ def test_an_eager_tidy_frees_what_a_usual_one_leaves():
     assert (index.memory_bytes, index.reclaimable_bytes) == (pytest.approx(full - promised, rel=0.01), 0)
 
 
+@pytest.mark.slow
 def test_one_large_document_that_changes_does_not_pile_up_among_small_ones():
     shards = Shards(SCHEMA)
     (index,) = shards.indexes

@@ -69,6 +69,7 @@ def test_definitions(error):
         Shards(DEFINITIONS[error])
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("error", SEARCHES | AGGREGATIONS)
 def test_queries(error):
     with pytest.raises(ClientError, match=re.escape(error)):

@@ -299,6 +299,7 @@ def test_the_operator_connects_again_when_a_node_closes_its_stale_clients():
     assert Desk(scene.world).ask_all([Host(process, None, right=None, read=None)], "INCR n") == [1]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("is_evicted", [True, False])
 def test_a_backup_at_rest_may_lack_a_key_of_a_cache_only_if_that_is_evicted(*, is_evicted: bool) -> None:
     """The reads of the check have loaded a collection into a cache that was one byte below its limit."""
@@ -373,6 +374,7 @@ def test_a_write_of_another_region_after_the_expiry_undoes_the_removal_of_a_rang
     assert len(list(RangeRemovals(world)._left(played, [b"b", b"c"]))) == is_wrong
 
 
+@pytest.mark.slow
 def test_a_key_may_expire_while_its_database_is_scanned():
     scene = Scene()
     scene.ask(0, *(f"SET key{number} value PX {1000 + number}" for number in range(200)))

@@ -54,6 +54,7 @@ def run(line: str, folder: Path) -> None:
     subprocess.run(["sh", "-c", line], cwd=folder, check=True)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     "restore",
     [

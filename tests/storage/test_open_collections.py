@@ -158,6 +158,7 @@ def test_a_flushed_collection_has_no_record_although_it_is_still_open() -> None:
     assert written[b"large"] is None
 
 
+@pytest.mark.slow
 def test_a_lagging_copy_walks_its_removals_only_a_few_times_during_a_repair(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(open_collections, "REMOVALS_MIN", 30)
     leader, names = Collection(CausalContext()), [b"%d" % number for number in range(300)]

@@ -32,6 +32,7 @@ def restored(log: list[list[bytes]], table: Table, *, memory_bytes_max: int = 0)
     return restoration.store
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("seed", range(40))
 def test_any_crash_leaves_a_whole_collection(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 4)

@@ -67,6 +67,7 @@ class Node:
             assert keys_in(archived.demand(Request(at))) == [key for key in self.keys if key <= at]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("lie", [*REPLACEMENTS, "short"])
 def test_no_answer_of_a_proxy_makes_an_object_missing_or_damaged(s3, lie):
     storage = bucket.Bucket(URL)
@@ -85,6 +86,7 @@ def test_an_object_is_missing_or_damaged_if_the_listing_agrees(s3):
         storage.get("a/other")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("lie", REPLACEMENTS)
 def test_no_answer_of_a_proxy_makes_an_object_stored(s3, lie):
     s3.lie = lambda _: lie

@@ -201,6 +201,7 @@ def test_verify_fails_for_one_node_of_three(three, tmp_path, capsys):
     assert said.count("Does it differ from this one?") == 2
 
 
+@pytest.mark.slow
 def test_the_choice_of_clusters_names_their_nodes(three, tmp_path, capsys):
     play(three, [100, 200])
     shutil.copytree(tmp_path / "archive" / CLUSTER, tmp_path / "archive" / ("c2" * 16))

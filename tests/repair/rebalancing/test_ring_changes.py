@@ -327,6 +327,7 @@ def test_two_nodes_go_on_after_three_were_lost() -> None:
     assert [world.connect(index).ask("SET new x") for index in (0, 3)] == [b"+OK\r\n"] * 2
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("lost", [0, 1])
 def test_either_of_two_nodes_goes_on_without_the_other(lost: int) -> None:
     world = World(2)

@@ -46,6 +46,7 @@ def tear(path: Path, way: str, offset: int, rng: random.Random) -> None:
             file.write(bytes(rng.randrange(1, 5000)))
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("seed", range(60))
 def test_a_power_cut_keeps_synced_records_in_all_segments(tmp_path: Path, seed: int) -> None:
     """After a power cut the unsynced end of each file may have any content, and new files may be missing."""
@@ -257,6 +258,7 @@ def spoil(directory: Path, rng: random.Random) -> None:
                 )
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("seed", range(60))
 def test_every_synced_record_is_there_or_reported_as_lost(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)
