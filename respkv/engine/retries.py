@@ -388,7 +388,7 @@ class Retries:
             self._last_series, ledger = max(self._last_series, ledger.series), Ledger(series.number)
         attempts, held = series.end()
         for attempt in attempts:
-            attempt.job.retried_since = attempt.job.retried_since or since
+            attempt.job.retried_since = attempt.job.retried_since or max(since, attempt.began)
             if ledger is not None and attempt.place in ledger.replies:
                 attempt.overtake_earlier()
                 # A leader that has replied has also published the command's messages.

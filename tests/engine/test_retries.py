@@ -221,6 +221,27 @@ def test_a_write_of_the_leaders_own_client_survives_a_lost_ballot() -> None:
 
 
 @pytest.mark.slow
+def test_a_new_command_does_not_inherit_the_wait_of_an_older_one_in_its_series() -> None:
+    """The older one waits at the leader during a long turn. The new one's client has closed, so it has little time."""
+    lab = Lab()
+    scene, leader = lab.scene, lab.scene.process(lab.leader)
+    votes = scene.trap(lambda message: message.asks(Kind.CONFIRM))
+    scene.begin(lab.leader, "GET k")
+    scene.run(0.01)
+    older = scene.begin(lab.leader, "INCR older")
+    scene.run(0.01)
+    leader.work(3.0, sends_busy=True)
+    newer = scene.begin(lab.leader, "INCR newer")
+    scene.run(0.01)
+    leader.end_channel(newer.incarnation, newer.client_id)
+    votes.deliver()
+    lost = scene.trap(lambda message: message.rpc == COMMANDS.name and b"newer" in message.body)
+    scene.wait_until(lambda: lost.caught, step_s=0.001)
+    lost.remove()
+    assert (scene.end(older), scene.end(newer)) == ([1], [1])
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["INCR k", "GET k"])
 def test_a_leader_that_cannot_close_its_series_gives_no_reply_without_a_majority(line: str) -> None:
     """A command has run here and waits for the replicas, when one that went to the former leader fails."""
