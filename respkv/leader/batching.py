@@ -296,11 +296,13 @@ class VersionCheck:
 
     def receive(self, index: int, record: bytes) -> None:
         """Take the newest record that a read quorum has for the key with this index."""
+        if not self._is_open:
+            return  # Another key has failed, and the batch may have dropped commands and their keys since.
         self._left -= 1
         if not is_identity(record):
             self._found.append(self._batch.keys[index])
             self._found.append(record)
-        if not self._left and self._is_open:
+        if not self._left:
             self._runner.answered(self._batch, self._found)
 
     def failed(self, error: ClientError) -> None:

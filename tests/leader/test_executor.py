@@ -47,6 +47,24 @@ def test_blind_writes_run_once_if_several_keys_cannot_be_read(monkeypatch: pytes
     assert [job.reply for job in jobs] == [OK] * 2
 
 
+def test_a_record_may_arrive_after_its_batch_has_failed_and_dropped_late_commands(monkeypatch) -> None:
+    lab = Lab("abc")
+    checks: list[Any] = []
+    monkeypatch.setattr(lab.coordinator.reads, "compare", lambda check, *_: checks.append(check))
+    jobs = [
+        _Count(lambda keyspace, words: OK, [key], [key], is_write=True, is_blind=True, resp=2, quorum=None)
+        for key in (b"a{k}", b"b{k}")
+    ]
+    for job in jobs:
+        lab.executor.submit(job)
+    lab.executor.ask()
+    for job in jobs:
+        job.write_by = lab.coordinator.turn.now
+    checks[0].failed(NoQuorumError("no primary"))
+    checks[0].receive(1, b"")
+    assert [(job.reply.split()[0], job.ends) for job in jobs] == [(b"-TIMEOUT", 1)] * 2
+
+
 def test_batch_fails_once_if_several_of_its_keys_cannot_be_read(monkeypatch: pytest.MonkeyPatch) -> None:
     lab = Lab("abc")
     coordinator = lab.coordinator
