@@ -247,6 +247,8 @@ def test_hints_get_round_trips_only_if_the_seed_has_shrunk_their_batches(monkeyp
         (("cut",), "HKEYS f", 6.0, True),
         (("cut",), "HDEL f a", 4.0, True),
         (("cut",), "GET r", 4.0, True),
+        (("cut",), "GET c", 6.0, False),
+        (("cut",), "MGET r c", 7.0, True),
         ((), "HKEYS f", 4.0, True),
     ],
 )

@@ -35,6 +35,7 @@ from respkv.simulation.history import (
     END,
     NEVER,
     WAITING,
+    WHOLE,
     History,
     Outcome,
     Read,
@@ -443,11 +444,16 @@ def patience_s(world: World) -> float:
     return 3 * world.settings.request_timeout / 1000 + 0.5
 
 
-def _may_be_repeated(request: Request) -> bool:
-    """Return whether it is a read that runs on the leader of its key."""
+def _timeouts_before_retry(request: Request) -> float:
+    """Return how many `request-timeout`s can pass before a read is sent to a second leader, or 0 if it never is."""
     command = find_forwarded(request.words)
-    is_quorum_read = request.words[0] in {b"GET", b"MGET"} and not is_single_leader(request.prefix)
-    return command is not None and not command.is_write and not is_quorum_read
+    if command is None or command.is_write:
+        return 0
+    if request.words[0] not in {b"GET", b"MGET"}:
+        return PASSED_ON_TIMEOUTS
+    # These ask a quorum first. Only a merged value, such as a counter, or the order of a pipeline needs the leader.
+    may_be_merged = any(key[:1] not in WHOLE for key in request.words[1:])
+    return 1 + PASSED_ON_TIMEOUTS if may_be_merged or is_single_leader(request.prefix) else 0
 
 
 def check_patience(world: World) -> Iterator[str]:
@@ -465,9 +471,9 @@ def check_patience(world: World) -> Iterator[str]:
         if may_wait and not world.scenario.is_healthy:
             # The wait is sent again after its first leader has failed, and the next one first collects all waits.
             allowed_s += patience_s(world) + DISPUTE_MAX_S
-        elif _may_be_repeated(request) and not world.scenario.is_healthy:
-            # Its wait for the next leader begins when its first attempt has timed out.
-            allowed_s += PASSED_ON_TIMEOUTS * world.settings.request_timeout / 1000
+        elif not world.scenario.is_healthy:
+            # A read's wait for the next leader begins when its first attempt has timed out.
+            allowed_s += _timeouts_before_retry(request) * world.settings.request_timeout / 1000
         if "slow-disk" in world.scenario.faults and not WAITS_FOR_THE_DISK.isdisjoint(request.words[:2]):
             allowed_s += 2 * SAVE_S
         if request.words[0] == b"RESPKV" and request.words[1] in CHANGES_THE_RING:
