@@ -10,10 +10,11 @@ from collections.abc import Callable
 import hiredis
 
 from respkv import formats
-from respkv.databases import database_of, is_sharded, is_single_leader
+from respkv.databases import database_of, is_linearizable, is_sharded, is_single_leader
+from respkv.engine.retries import WAIT_TIMEOUTS
 from respkv.resp.writer import bulks
 from respkv.simulation.features import Feature
-from respkv.simulation.history import ADDING, History, Outcome, Request
+from respkv.simulation.history import ADDING, WAITING, History, Outcome, Request
 from respkv.simulation.long_scripts import is_prolonged, maybe_in_script, with_undeclared_keys
 from respkv.simulation.process import Process
 from respkv.simulation.schedule import TINY_S
@@ -162,10 +163,25 @@ class Connection:
         for queued, inner in zip(request.transaction or (), replies, strict=False):
             if queued.outcome is Outcome.OPEN:
                 queued.answer(inner, now)
+        if request.words[0] in WAITING and isinstance(reply, list) and not is_linearizable(request.prefix):
+            request.may_be_unconfirmed = self._may_have_given_up_removal(request, request.stored(reply[0]))
         if self.world.scenario.features and request.outcome is Outcome.DONE:
             self._note_effects(request)
         if self.world.trace.is_kept:
             self.world.trace.note(str(request))
+
+    def _may_have_given_up_removal(self, request: Request, key: bytes) -> bool:
+        """Return whether a pop has used up its time for retries, or its node or its leader sees no quorum now."""
+        world, own = self.world, self.process.node
+        waited_s = request.replied - max(request.invoked, request.expected_after)
+        if waited_s >= WAIT_TIMEOUTS * world.settings.request_timeout / 1000:
+            return True
+        involved = () if own is None else (own.me, own.executor.leader_of(key))
+        return any(
+            not node.coordinator.table.routes[node.executor.partition(key)].has_quorum()
+            for process, node in world.nodes()
+            if process.me in involved
+        )
 
     def _note_effects(self, request: Request) -> None:
         world, prefix, database = self.world, request.prefix, database_of(request.prefix)

@@ -90,6 +90,8 @@ class Request:
     """For INCR and APPEND: whether all nodes could reach each other when it was sent."""
     is_node_starting: bool = False
     """Whether its node had not met enough others since its start when it was sent."""
+    may_be_unconfirmed: bool = False
+    """For a blocking pop: whether it may have been answered although no leader could confirm its removal."""
     transaction: list[Request] | None = None
     """The requests that an EXEC answers."""
     region: str = ""

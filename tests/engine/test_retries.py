@@ -497,6 +497,28 @@ def test_a_pop_whose_take_is_lost_removes_its_elements_once(pop: str, *, is_run:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("has_quorum", [True, False])
+def test_an_element_is_delivered_and_stays_only_if_no_quorum_is_left_for_its_removal(*, has_quorum: bool) -> None:
+    scene = Available()
+    leader, third, origin = scene.replicas_in_0("q")
+    scene.ask(0, "RPUSH q a")
+    trap = scene.trap(lambda m: (m.source, m.target) == (origin, leader) and b"@release" in m.body)
+    reader = scene.send(origin, "BRPOP q 0")
+    scene.run(0.03)
+    trap.remove()
+    failed = [scene.process(index) for index in ([leader] if has_quorum else [leader, third])]
+    for process in failed:
+        process.kill()
+    scene.wait_until(lambda: not reader.waiting, step_s=0.01)
+    assert reader.replies == [[b"q", b"a"]]
+    assert reader.history.requests[0].may_be_unconfirmed != has_quorum
+    for process in failed:
+        process.start()
+    scene.wait_for_rest()
+    assert scene.ask(origin, "LLEN q") == [0 if has_quorum else 1]
+
+
+@pytest.mark.slow
 def test_a_pop_whose_element_was_flushed_before_the_take_waits_again() -> None:
     scene = Available()
     leader, _, origin = scene.replicas_in_0("q")

@@ -132,7 +132,8 @@ class Story:
         """Note a blocking pop. After a lost reply it asks again, so during faults it may have removed any element."""
         is_done = request.outcome is Outcome.DONE
         if is_done and isinstance(request.reply, list):
-            self.removals.append(Removal(request, request.reply[1], is_certain=True))
+            is_certain = is_healthy or not request.may_be_unconfirmed
+            self.removals.append(Removal(request, request.reply[1], is_certain=is_certain))
         if not (is_done and is_healthy):
             self.removals.append(Removal(request, until=request.replied + slack_s))
 
