@@ -30,6 +30,7 @@ from respkv.simulation.mixed.subscribers import Subscribers
 from respkv.simulation.mixed.unique_keys import UniqueKeys
 from respkv.simulation.operator.operator_desk import Desk, Host
 from respkv.simulation.process import MAIL_PER_TURN_MAX
+from respkv.simulation.regions.region_promises import Comparisons, check_local_service
 from respkv.simulation.scenario import Paging, Scenario
 from respkv.simulation.short_run import HINTS_S, check_hints_arrive
 from respkv.simulation.world import World
@@ -383,3 +384,12 @@ def test_a_key_may_expire_while_its_database_is_scanned():
     scene.run(1)
     assert scene.ask(0, "EXISTS key199") == [1]
     assert list(check_startup_scans(scene.world)) == []
+
+
+@pytest.mark.parametrize("is_prolonged", [True, False])
+def test_only_a_long_script_may_lack_the_memory_for_a_copy_in_a_healthy_region(*, is_prolonged: bool) -> None:
+    world = World(Scenario(seed=1))
+    error = "ERR the script was ended because it took long, and a copy of its collections does not fit in maxmemory"
+    set_history(world, (100, 100.001, "HSET h f 1", hiredis.ReplyError(error)))
+    world.history.requests[0].is_prolonged = is_prolonged
+    assert len(list(check_local_service(world, Comparisons(world)))) == (not is_prolonged)

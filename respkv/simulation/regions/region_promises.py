@@ -101,6 +101,12 @@ class Comparisons:
         return sum(where == region and start <= when <= end for where, when in self._requests)
 
 
+def _is_ordinary_error(request: Request) -> bool:
+    text = str(request.reply)
+    lacks_memory = request.is_prolonged and "a copy of its collections does not fit in maxmemory" in text
+    return lacks_memory or text.startswith(ORDINARY_ERRORS)
+
+
 def check_local_service(world: World, comparisons: Comparisons) -> Iterator[str]:
     """Check that the clients of a healthy region get no error, and never wait for another region."""
     scenario = world.scenario
@@ -112,7 +118,7 @@ def check_local_service(world: World, comparisons: Comparisons) -> Iterator[str]
         begun = max(request.invoked, request.expected_after)
         if world.scripts_between(begun - local_s(scenario), request.replied):
             continue  # It may have waited for a long script, or got -BUSY from it.
-        if isinstance(request.reply, Exception) and not str(request.reply).startswith(ORDINARY_ERRORS):
+        if isinstance(request.reply, Exception) and not _is_ordinary_error(request):
             yield f"an error in the healthy region {request.region}: {request}"
         waited_s = request.replied - begun
         allowed_s = local_s(scenario) * (1 + len(request.transaction or ()))
