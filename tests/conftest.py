@@ -144,8 +144,8 @@ def group_tests(items: list[pytest.Item]) -> None:
 
 
 def _is_apart(item: pytest.Item) -> bool:
-    """A file of seeds takes minutes. Its tests come last, one by one, so that all workers end at the same time."""
-    return item.path.parent.name == "simulation"
+    """A file of seeds or histories takes minutes. Its tests come last, one by one, so that all workers end together."""
+    return item.path.parent.name == "simulation" or item.path.stem == "test_explorer"
 
 
 def pytest_collection_finish() -> None:
