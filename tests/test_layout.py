@@ -99,19 +99,23 @@ def imported_by(path: Path) -> set[str]:
     return names
 
 
-def importers(pattern: str, *folders: str) -> set[str]:
-    """Return the files of these folders that import a name that matches."""
+def importers(pattern: str, *folders: str, hint: str = "tests") -> set[str]:
+    """Return the files of these folders that import a name that matches.
+
+    Parsing is slow, so it skips the files without a match of `hint`, which any such import must contain.
+    """
     return {
         path.relative_to(ROOT).as_posix()
         for folder in folders
         for path in (ROOT / folder).rglob("*.py")
-        if "tests" in path.read_text() and any(re.match(pattern, name) for name in imported_by(path))
+        if re.search(hint, path.read_text()) and any(re.match(pattern, name) for name in imported_by(path))
     }
 
 
 def test_only_the_planted_bugs_import_test_files() -> None:
     """What several test files need belongs in `tests/support`."""
-    assert importers(r"tests\.(\w+\.)*test_", "tests") == {"tests/simulation/planted.py"}
+    found = importers(r"tests\.(\w+\.)*test_", "tests", hint=r"test_(?<!def test_)")
+    assert found == {"tests/simulation/planted.py"}
 
 
 def test_only_the_tool_for_planted_bugs_imports_tests() -> None:
