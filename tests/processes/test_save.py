@@ -6,14 +6,14 @@ import os
 import resource
 import signal
 import ssl
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import pytest
 import redis
 
 from tests.support.certificates import Authority
 from tests.support.sample_data import LIBRARY, contents, fill
-from tests.support.snapshots import is_running, keys_in, stop_snapshot_child
+from tests.support.snapshots import SERVER_WITH_STOPPING_CHILDREN, begin_stopped_snapshot, is_running, keys_in
 from tests.support.stock import stock_server
 from tools.cluster.harness import free_ports, running_cluster, wait_until
 from tools.cluster.wire import packed
@@ -25,14 +25,16 @@ OF_REDIS = b"REDIS0003\xfe\x00\x00\x04name\x05value\xff"
 
 @pytest.fixture
 def node(tmp_path):
-    with running_cluster(tmp_path, count=1) as cluster:
+    with running_cluster(tmp_path, count=1, start=False) as cluster:
+        cluster[0].entry = SERVER_WITH_STOPPING_CHILDREN
+        cluster.start()
         yield cluster[0]
 
 
 def begin_stuck_snapshot(node):
     """Return the id of a stopped child whose file is begun."""
-    assert node.ask("BGSAVE") == b"Background saving started"
-    child = stop_snapshot_child(node)
+    with node.connect() as wire:
+        child = begin_stopped_snapshot(node, wire)
     (node.folder / "dump.rdb.tmp").touch()
     return child
 
@@ -67,8 +69,11 @@ def test_redis_reads_what_bgsave_has_written_of_a_whole_cluster(tmp_path):
 @pytest.mark.slow
 def test_the_file_of_bgsave_has_the_data_as_of_its_reply(tmp_path):
     flush, later = ("FLUSHALL",), ("SET", "later", 1)
-    with running_cluster(tmp_path, count=3) as cluster, cluster[0].connect() as wire:
+    with running_cluster(tmp_path, count=3, start=False) as cluster, ExitStack() as stack:
         node = cluster[0]
+        node.entry = SERVER_WITH_STOPPING_CHILDREN
+        cluster.start()
+        wire = stack.enter_context(node.connect())
 
         def saved():
             wait_until("the save has ended", lambda: node.info("persistence")["rdb_bgsave_in_progress"] == "0")
@@ -80,16 +85,16 @@ def test_the_file_of_bgsave_has_the_data_as_of_its_reply(tmp_path):
         assert saved() == ("ok", [b"b"])
 
         # The child starts slowly, and meanwhile a node fails.
-        wire.ask_all([flush, ("SET", "c", 1), ("BGSAVE",)])
-        child = stop_snapshot_child(node)
+        wire.ask_all([flush, ("SET", "c", 1)])
+        child = begin_stopped_snapshot(node, wire)
         wire.ask_all([flush, later])
         cluster[2].kill()
         os.kill(child, signal.SIGCONT)
         assert saved() == ("ok", [b"c"])
 
         # Without enough shares of its moment, it fails rather than take a later one.
-        wire.ask_all([("SET", "d", 1), ("BGSAVE",)])
-        child = stop_snapshot_child(node)
+        wire.ask("SET", "d", 1)
+        child = begin_stopped_snapshot(node, wire)
         cluster[1].kill()
         cluster[1].start()
         wait_until("writes have a quorum", lambda: wire.ask(*later) == b"OK")

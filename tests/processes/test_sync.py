@@ -15,7 +15,7 @@ from respkv.engine.syncs import SYNCS_MAX
 from respkv.moments.taking import LEASE_S
 from tests.support.certificates import Authority
 from tests.support.sample_data import LIBRARY
-from tests.support.snapshots import is_running, keys_in, stop_snapshot_child
+from tests.support.snapshots import is_running, keys_in, snapshot_child
 from tests.support.stock import StockConnection, stock_server
 from tools import programs
 from tools.cluster.harness import PATIENCE_S, free_ports, running_cluster, wait_until
@@ -109,8 +109,7 @@ def test_slow_readers_count_towards_the_limit_and_those_that_vanish_leave_nothin
 @pytest.mark.parametrize("victim", ["client", "child"])
 def test_newlines_come_until_the_client_or_the_child_is_gone(node, victim):
     with begin_sync(node) as wire:
-        child = stop_snapshot_child(node)
-        os.kill(child, signal.SIGCONT)
+        child = snapshot_child(node)
         wait_until("it has begun a backup", lambda: list(node.folder.glob("holds/backup-*")))
         os.kill(child, signal.SIGSTOP)
         assert wire.read_exactly(2) == b"\n\n"

@@ -2,13 +2,31 @@
 
 from __future__ import annotations
 
-import os
-import signal
 from contextlib import suppress
 from pathlib import Path
 
 from respkv.datatypes.rdb import files
+from tests.support.machines import patched_server
 from tools.cluster.harness import wait_until
+
+STOP_IF_MARKED = """
+import os, setproctitle, signal
+
+def set_title_and_stop(title, set_title=setproctitle.setproctitle):
+    set_title(title)
+    if title.startswith("respkv snapshot ") and os.path.exists(marker := title.split(" ", 2)[2] + ".stop"):
+        os.unlink(marker)
+        os.kill(os.getpid(), signal.SIGSTOP)
+
+setproctitle.setproctitle = set_title_and_stop
+"""
+SERVER_WITH_STOPPING_CHILDREN = patched_server(f"""
+from respkv.compilation import load_compiled
+load_compiled()
+from respkv.server.children import launch
+launch._PROGRAM = {STOP_IF_MARKED!r} + launch._PROGRAM
+""")
+"""A node for `begin_stopped_snapshot`. The child stops itself, because a signal from the test can come too late."""
 
 
 def keys_in(path):
@@ -23,22 +41,36 @@ def children_of(node):
     return children
 
 
-def is_running(pid):
+def state_of(pid):
+    """Return the letter that `ps` shows. A process that is gone counts as a zombie."""
     try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0]
     except FileNotFoundError, ProcessLookupError:
-        return False
+        return "Z"
 
 
-def stop_snapshot_child(node):
-    """Wait for the process that writes a snapshot, stop it with SIGSTOP, and return its id."""
+def is_running(pid):
+    return state_of(pid) != "Z"
+
+
+def snapshot_child(node):
+    """Wait for the process that writes a snapshot, and return its id."""
 
     def find():
         with suppress(FileNotFoundError, ProcessLookupError):
-            return [pid for pid in children_of(node) if b"respkv snapshot" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+            lines = {pid: Path(f"/proc/{pid}/cmdline").read_bytes() for pid in children_of(node)}
+            return [pid for pid, line in lines.items() if line.startswith(b"respkv snapshot")]
 
     (child,) = wait_until("the child runs", find)
-    os.kill(child, signal.SIGSTOP)
+    return child
+
+
+def begin_stopped_snapshot(node, wire):
+    """Send BGSAVE, and return the id of its child, which has stopped before reading anything. SIGCONT resumes it."""
+    (node.folder / "dump.rdb.stop").touch()
+    assert wire.ask("BGSAVE") == b"Background saving started"
+    child = snapshot_child(node)
+    wait_until("the child has stopped", lambda: state_of(child) == "T")
     return child
 
 
