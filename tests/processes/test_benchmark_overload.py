@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import signal
 from xml.etree import ElementTree
 
 import pytest
 
-from tools.benchmarks.overload import table
-from tools.cluster.harness import ROOT
+from tools.benchmarks.overload import floods, table
+from tools.cluster.harness import ROOT, free_ports
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.release, pytest.mark.stock("valkey-9")]
 
@@ -30,6 +31,28 @@ def one_kind_of_database(monkeypatch):
 @pytest.mark.parametrize(("group", "name"), ROWS.items())
 def test_row_judges_respkv(group, name, tmp_path):
     assert any(figure.goal for figure in figures_of(group, name, tmp_path))
+
+
+@pytest.mark.parametrize("group", ["floods", "goodput", "recovery"])
+def test_a_row_reports_a_crash_and_goes_on(group, tmp_path, monkeypatch):
+    monkeypatch.setattr(table, "KINDS", {0: "distributed"})
+    capacity = floods.Flooder.capacity
+
+    def crash_afterwards(flooder, *arguments, **options):
+        found = capacity(flooder, *arguments, **options)
+        flooder.system.nodes[-1].signal(signal.SIGKILL)
+        return found
+
+    monkeypatch.setattr(floods.Flooder, "capacity", crash_afterwards)
+    assert [(figure.measured, figure.is_met) for figure in figures_of(group, f"{group}-set", tmp_path)] == [
+        ("respkv: a server has crashed", False),
+        ("Valkey: a server has crashed", None),
+    ]
+
+
+def test_a_quiet_client_that_cannot_connect_counts_an_error():
+    with floods.quiet_client() as ask_quietly:
+        assert ask_quietly(free_ports(1), ["PING"], 0.1).result()["PING"].errors_count == 1
 
 
 def test_a_capacity_is_never_zero(tmp_path):

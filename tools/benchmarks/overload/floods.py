@@ -166,9 +166,14 @@ def _ask_quietly(ports: Sequence[int], names: Sequence[str], seconds: float) -> 
     waits: dict[str, list[float]] = {name: [] for name in names}
     errors, end = dict.fromkeys(names, 0), time.monotonic() + seconds
     with contextlib.ExitStack() as stack:
-        wires = [stack.enter_context(wire_to(port)) for port in ports]
-        for wire in wires:
-            wire.ask("SELECT", QUIET_DATABASE)
+        began = time.monotonic()
+        try:
+            wires = [stack.enter_context(wire_to(port)) for port in ports]
+            for wire in wires:
+                wire.ask("SELECT", QUIET_DATABASE)
+        except OSError:
+            # A flooded server may accept no further connection.
+            return dict.fromkeys(names, Quiet(time.monotonic() - began, 1))
         while time.monotonic() < end or not waits[names[0]]:
             for name in names:
                 began = time.monotonic()

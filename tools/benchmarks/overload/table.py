@@ -87,13 +87,37 @@ class Options:
             cluster.start()
             yield System(cluster.nodes, [node.port for node in cluster.nodes])
 
-    def cases(self, folder: Path, load: Load) -> Iterator[tuple[str, str, Flooder]]:
-        """Yield the name of each system, the title of a case, and its running servers. Valkey has only one case."""
-        for count, database, name in itertools.product(self.sizes, KINDS, self.systems):
-            if name != VALKEY or (count, database) == (self.sizes[0], 0):
-                with self.running(name, folder, count=count) as system:
-                    title = load.title if name == VALKEY else f"{load.title}, {count} nodes, {KINDS[database]}"
-                    yield name, title, Flooder(system, load, database=database)
+
+class Case(NamedTuple):
+    """The running servers of one system, with a load."""
+
+    name: str
+    title: str
+    flooder: Flooder
+
+
+def _is_whole(system: System) -> bool:
+    return all(node.is_running for node in system.nodes)
+
+
+def each_case(options: Options, folder: Path, *, load: Load, measure: Callable[[Options, Case], Figures]) -> Figures:
+    """Measure each size of cluster and each kind of database. Valkey has only one case.
+
+    Compiled nodes of 0.10.0 can crash in a flood. A crash ends its case, and the other cases still run.
+    """
+    for count, database, name in itertools.product(options.sizes, KINDS, options.systems):
+        if name == VALKEY and (count, database) != (options.sizes[0], 0):
+            continue
+        title = load.title if name == VALKEY else f"{load.title}, {count} nodes, {KINDS[database]}"
+        with options.running(name, folder, count=count) as system:
+            try:
+                figures = measure(options, Case(name, title, Flooder(system, load, database=database)))
+                yield from itertools.takewhile(lambda _: _is_whole(system), figures)
+            except OSError:
+                if _is_whole(system):
+                    raise
+            if not _is_whole(system):
+                yield Figure(title, f"{name}: a server has crashed", is_met=False if name == OURS else None)
 
 
 def _failovers(system: System) -> int:
@@ -118,23 +142,23 @@ def lines(options: Options, folder: Path) -> Figures:
             yield figure._replace(goal="completes", is_met=not done.returncode) if name == OURS else figure
 
 
-def floods(options: Options, folder: Path, *, load: Load, depth: int = DEPTH) -> Figures:
+def floods(options: Options, case: Case, *, depth: int = DEPTH) -> Figures:
     """Keep `WORK_S` of work under way, or one command on each connection if `depth` is 1."""
+    name, title, flooder = case
     with quiet_client() as ask_quietly:
-        for name, title, flooder in options.cases(folder, load):
-            rate, system = flooder.capacity(2 * options.scale, depth=depth).rate, flooder.system
-            for pool in POOLS:
-                size = options.scaled(min(pool, math.ceil(rate * WORK_S)))
-                work_depth = 1 if depth == 1 else min(math.ceil(rate * WORK_S * options.scale / size), DEPTH_MAX)
-                with flooder.crowd(depth=work_depth, size=size) as crowd:
-                    first = flooder.measure(crowd, 4 * options.scale, busy=size)
-                    names = ["HSET", "PING"] if name == VALKEY else list(QUIET_COMMANDS)
-                    asking = ask_quietly(system.ports, names, 5 * options.scale)
-                    whole = first + flooder.measure(crowd, 6 * options.scale, busy=size)
-                    while not asking.done():
-                        whole += flooder.measure(crowd, 0.1, busy=size)
-                case = f"{title}, {size:,} x {work_depth}"
-                yield _flood_figure(name, case, system, whole, quiet=asking.result(), work_s=size * work_depth / rate)
+        rate, system = flooder.capacity(2 * options.scale, depth=depth).rate, flooder.system
+        for pool in POOLS:
+            size = options.scaled(min(pool, math.ceil(rate * WORK_S)))
+            work_depth = 1 if depth == 1 else min(math.ceil(rate * WORK_S * options.scale / size), DEPTH_MAX)
+            with flooder.crowd(depth=work_depth, size=size) as crowd:
+                first = flooder.measure(crowd, 4 * options.scale, busy=size)
+                names = ["HSET", "PING"] if name == VALKEY else list(QUIET_COMMANDS)
+                asking = ask_quietly(system.ports, names, 5 * options.scale)
+                whole = first + flooder.measure(crowd, 6 * options.scale, busy=size)
+                while not asking.done():
+                    whole += flooder.measure(crowd, 0.1, busy=size)
+            shape = f"{title}, {size:,} x {work_depth}"
+            yield _flood_figure(name, shape, system, whole, quiet=asking.result(), work_s=size * work_depth / rate)
 
 
 def _flood_figure(
@@ -163,19 +187,19 @@ def _offer(options: Options, flooder: Flooder, rate: float) -> Measured:
         return flooder.measure(crowd, 3 * options.scale, rate=rate)
 
 
-def goodput(options: Options, folder: Path, *, load: Load) -> Figures:
+def goodput(options: Options, case: Case) -> Figures:
     """Each round measures the capacity, and then offers two and five times as much."""
-    for name, title, flooder in options.cases(folder, load):
-        usual: list[Measured] = []
-        flooded: dict[int, list[Measured]] = {2: [], 5: []}
-        for _ in range(options.rounds):
-            usual.append(flooder.capacity(2 * options.scale))
-            for times, found in flooded.items():
-                found.append(_offer(options, flooder, times * usual[-1].rate))
-        kept = [ratio((m.efficiency for m in found), (m.efficiency for m in usual)) for found in flooded.values()]
-        figure = Figure(title, (name, f"{statistics.median(each.rate for each in usual):,.0f}", *map(str, kept)))
-        is_met = min(each.median for each in kept) >= GOODPUT
-        yield figure._replace(goal=f"at least {GOODPUT}", is_met=is_met) if name == OURS else figure
+    name, title, flooder = case
+    usual: list[Measured] = []
+    flooded: dict[int, list[Measured]] = {2: [], 5: []}
+    for _ in range(options.rounds):
+        usual.append(flooder.capacity(2 * options.scale))
+        for times, found in flooded.items():
+            found.append(_offer(options, flooder, times * usual[-1].rate))
+    kept = [ratio((m.efficiency for m in found), (m.efficiency for m in usual)) for found in flooded.values()]
+    figure = Figure(title, (name, f"{statistics.median(each.rate for each in usual):,.0f}", *map(str, kept)))
+    is_met = min(each.median for each in kept) >= GOODPUT
+    yield figure._replace(goal=f"at least {GOODPUT}", is_met=is_met) if name == OURS else figure
 
 
 def curve(options: Options, folder: Path) -> Figures:
@@ -194,22 +218,22 @@ def curve(options: Options, folder: Path) -> Figures:
         options.plot.write_text(plot.draw(points))
 
 
-def recovery(options: Options, folder: Path, *, load: Load) -> Figures:
+def recovery(options: Options, case: Case) -> Figures:
     """The pool is back to normal once it needs no more connections than measure the capacity."""
+    name, title, flooder = case
     size = options.scaled(POOLS[0])
-    for name, title, flooder in options.cases(folder, load):
-        times_s, backlogs_s = [], []
-        for _ in range(options.rounds):
-            rate, took_s = flooder.capacity(2 * options.scale).rate, 0.0
-            with flooder.crowd(depth=DEPTH, size=size) as crowd:
-                crowd.run(8 * options.scale, rate=5 * rate)
-                while crowd.busy_count > USUAL_CLIENTS and took_s < RECOVERY_S_MAX * options.scale:
-                    took_s += crowd.run(0.1, rate=0.8 * rate).seconds
-            times_s.append(took_s)
-            backlogs_s.append(size * DEPTH / rate)
-        took = ratio(times_s, [1.0] * len(times_s))
-        figure = Figure(title, (name, f"{statistics.median(backlogs_s):.1f}", str(took)))
-        yield figure.at_most(RECOVERY_S if name == OURS else None, took.median)
+    times_s, backlogs_s = [], []
+    for _ in range(options.rounds):
+        rate, took_s = flooder.capacity(2 * options.scale).rate, 0.0
+        with flooder.crowd(depth=DEPTH, size=size) as crowd:
+            crowd.run(8 * options.scale, rate=5 * rate)
+            while crowd.busy_count > USUAL_CLIENTS and took_s < RECOVERY_S_MAX * options.scale:
+                took_s += crowd.run(0.1, rate=0.8 * rate).seconds
+        times_s.append(took_s)
+        backlogs_s.append(size * DEPTH / rate)
+    took = ratio(times_s, [1.0] * len(times_s))
+    figure = Figure(title, (name, f"{statistics.median(backlogs_s):.1f}", str(took)))
+    yield figure.at_most(RECOVERY_S if name == OURS else None, took.median)
 
 
 def usual(options: Options, folder: Path) -> Figures:
@@ -235,15 +259,15 @@ class Group(NamedTuple):
 
 
 def _for_each_load(row: Callable[..., Figures]) -> dict[str, Callable[[Options, Path], Figures]]:
-    return {f"{row.__name__}-{name}": partial(row, load=load) for name, load in LOADS.items()}
+    return {f"{row.__name__}-{name}": partial(each_case, load=load, measure=row) for name, load in LOADS.items()}
 
 
 GROUPS = {
     "lines": Group({"lines": lines}, ("redis-benchmark", "system", "result", "peak MB")),
     "floods": Group(
         _for_each_load(floods)
-        | {"floods-reads": partial(floods, load=READS)}
-        | {"floods-scripts": partial(floods, load=heavy_jobs(EXTRA_CALLS), depth=1)},
+        | {"floods-reads": partial(each_case, load=READS, measure=floods)}
+        | {"floods-scripts": partial(each_case, load=heavy_jobs(EXTRA_CALLS), measure=partial(floods, depth=1))},
         (
             *("connections x pipeline", "system", "work, s", "-TIMEOUT", "-BUSY", "client timeouts"),
             *("closed; failovers", "quiet p90, s: HSET; others; errors", "peak MB"),
