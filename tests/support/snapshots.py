@@ -20,6 +20,7 @@ def set_title_and_stop(title, set_title=setproctitle.setproctitle):
 
 setproctitle.setproctitle = set_title_and_stop
 """
+"""Makes the child of BGSAVE stop at its start if `dump.rdb.stop` exists. Its title contains the path of the file."""
 SERVER_WITH_STOPPING_CHILDREN = patched_server(f"""
 from respkv.compilation import load_compiled
 load_compiled()

@@ -96,7 +96,7 @@ class Case(NamedTuple):
     flooder: Flooder
 
 
-def _is_whole(system: System) -> bool:
+def _all_servers_run(system: System) -> bool:
     return all(node.is_running for node in system.nodes)
 
 
@@ -112,11 +112,11 @@ def each_case(options: Options, folder: Path, *, load: Load, measure: Callable[[
         with options.running(name, folder, count=count) as system:
             try:
                 figures = measure(options, Case(name, title, Flooder(system, load, database=database)))
-                yield from itertools.takewhile(lambda _: _is_whole(system), figures)
+                yield from itertools.takewhile(lambda _: _all_servers_run(system), figures)
             except OSError:
-                if _is_whole(system):
+                if _all_servers_run(system):
                     raise
-            if not _is_whole(system):
+            if not _all_servers_run(system):
                 yield Figure(title, f"{name}: a server has crashed", is_met=False if name == OURS else None)
 
 
