@@ -6,7 +6,8 @@ import pytest
 
 from respkv.cluster.messages import Deltas, Report, encode
 from respkv.node.membership.probation import PROBATION_MIN_S
-from respkv.simulation.gray.gray_scenario import EARLIER_FORMAT, OF_REGIONS, PROMISES, gray_scenario
+from respkv.simulation.gray.gray_scenario import EARLIER_FORMAT, FAILOVER_S, OF_REGIONS, PROMISES, gray_scenario
+from respkv.simulation.network import RETRANSMISSION_S
 from respkv.simulation.verdict import play
 from respkv.storage import store_loading
 from respkv.transport import frames
@@ -241,6 +242,29 @@ def test_short_stalls_make_a_node_unfit_unless_they_follow_long_work(was_busy):
         scene.process(0).stop(0.45)
         scene.run(0.47)
     assert unfit(scene, 1) == (set() if was_busy else {0})
+
+
+@pytest.mark.slow
+def test_a_stall_that_causes_no_failover_adds_only_its_own_length_to_the_pause():
+    """Packet loss delays a command on its way to the leader, and then stalls all links from the leader."""
+    scene = strict_scene()
+    key, short_stall_s = scene.key_of(primary=0), 3 * RETRANSMISSION_S
+
+    def stall(source, target, seconds):
+        scene.process(source).links[scene.process(target).me].stalled_until = scene.world.schedule.now + seconds
+
+    stall(1, 0, short_stall_s)
+    reader = scene.send(1, f"INCR {key}")
+    scene.run(short_stall_s)
+    assert reader.waiting
+    assert not unfit(scene, 1)
+    for target in (1, 2):
+        stall(0, target, 15 * RETRANSMISSION_S)
+    second_stall_began = scene.world.schedule.now
+    scene.wait_until(lambda: not reader.waiting, within_s=FAILOVER_S, step_s=0.01)
+    assert "may still take effect" in str(reader.replies[0])
+    assert scene.ask(1, f"INCR {key}") == [1]
+    assert scene.world.schedule.now - second_stall_began < FAILOVER_S
 
 
 @pytest.mark.slow
