@@ -135,7 +135,8 @@ def main() -> int:
     command = [sys.executable, __file__, "--in-this-process", f"--path={options.path}"]
     command += [f"--calls={options.calls}", f"--seconds={options.seconds}"]
     # Python's objects come from malloc, too, so that one figure shows all leaks.
-    environment = os.environ | {"PYTHONMALLOC": "malloc"}
+    # glibc would count the free blocks in each thread's cache as allocated, and those caches fill slowly.
+    environment = os.environ | {"PYTHONMALLOC": "malloc", "GLIBC_TUNABLES": "glibc.malloc.tcache_count=0"}
     failed = [
         library
         for library in options.libraries or LIBRARIES

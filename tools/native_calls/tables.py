@@ -16,7 +16,8 @@ from tools.native_calls.paths import CallPath, calling, in_turn, raising, return
 
 _KEYS = [b"key:%d" % number for number in range(2000)]
 _RECORD = random.Random(1).randbytes(100)
-_SMALL_BUFFER = TablesOptions(write_buffer_bytes=64 << 10)
+_SMALL_MEMORY = TablesOptions(write_buffer_bytes=64 << 10, block_cache_bytes=16 << 10)
+"""The cache keeps the index blocks of deleted files until it is full, so a large one would look like a leak."""
 
 
 def rocksdict_paths(folder: Path) -> Iterator[CallPath]:
@@ -26,7 +27,7 @@ def rocksdict_paths(folder: Path) -> Iterator[CallPath]:
     yield raising("get_many, closed tables", StorageError, tables.get_many, [(1, b"key")])
     with closing(_damaged(folder / "damaged")) as tables:
         yield from _damaged_reads(tables)
-    with closing(Tables(folder / "written", _SMALL_BUFFER)) as tables:
+    with closing(Tables(folder / "written", _SMALL_MEMORY)) as tables:
         yield from _writes(tables)
         yield raising("open, tables in use", StorageError, Tables, folder / "written")._replace(calls_max=2000)
     with closing(Tables(folder / "read", is_read_only=True)) as tables:
@@ -103,7 +104,7 @@ def _writes(tables: Tables) -> Iterator[CallPath]:
 
     # The buffer is so small that RocksDB flushes and compacts all the time, and refuses some of the writes.
     yield in_turn("write, with stalls", lambda key: tables.write([(1, key, _RECORD), (2, key, None)]), _KEYS)
-    yield CallPath("write_out", write_and_flush, calls_max=5000)
-    yield CallPath("delete_ranges", write_and_purge, calls_max=5000)
+    yield CallPath("write_out", write_and_flush, collect=tables.compact, calls_max=5000)
+    yield CallPath("delete_ranges", write_and_purge, collect=tables.compact, calls_max=5000)
     yield CallPath("compact", tables.compact, calls_max=1000)
     yield calling("write_out, nothing to flush", tables.write_out)
