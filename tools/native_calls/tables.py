@@ -104,6 +104,7 @@ def _writes(tables: Tables) -> Iterator[CallPath]:
 
     # The buffer is so small that RocksDB flushes and compacts all the time, and refuses some of the writes.
     yield in_turn("write, with stalls", lambda key: tables.write([(1, key, _RECORD), (2, key, None)]), _KEYS)
+    # Each open file takes memory, so a compaction before each sample keeps the number of files the same.
     yield CallPath("write_out", write_and_flush, collect=tables.compact, calls_max=5000)
     yield CallPath("delete_ranges", write_and_purge, collect=tables.compact, calls_max=5000)
     yield CallPath("compact", tables.compact, calls_max=1000)
